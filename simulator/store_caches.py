@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, ClassVar
 
 from holdfast.lab.checkers import Verdict, progress
 from holdfast.lab.history import Event
@@ -10,7 +10,7 @@ from holdfast.store.maintenance import changes as changes
 
 from .host import Host
 from .plan import Plan
-from .store_nodes import CacheNodes
+from .store_nodes import CacheNodes, StoreNodes
 from .stores import Store, change_nodes, new_value, read, write
 
 
@@ -22,7 +22,7 @@ class StoreCache(Store):
     """
 
     protocol = "store-cache"
-    backend = CacheNodes
+    backend: ClassVar[type[StoreNodes]] = CacheNodes
 
     @classmethod
     def fitted(cls, plan: Plan) -> Plan:

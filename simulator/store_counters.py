@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any
+from typing import Any, ClassVar
 
 from holdfast.lab.checkers import Verdict, progress
 from holdfast.lab.history import Event
@@ -34,7 +34,7 @@ class StoreCounter(StoreCache):
     """
 
     protocol = "store-counter"
-    backend: type[StoreNodes] = ReliableNodes
+    backend: ClassVar[type[StoreNodes]] = ReliableNodes
 
     @classmethod
     def fitted(cls, plan: Plan) -> Plan:
