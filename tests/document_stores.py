@@ -8,22 +8,15 @@ from typing import Any
 
 import pytest
 
+from holdfast.lab.servers import aws
 from holdfast.lab.servers.consul import ConsulServer
 from holdfast.lab.servers.dynamodb import DynamoServer
 from holdfast.lab.servers.s3 import S3Server
 
-AWS = {
-    "AWS_ACCESS_KEY_ID": "a-key-for-tests",
-    "AWS_SECRET_ACCESS_KEY": "a-secret-for-tests",
-    "AWS_EC2_METADATA_DISABLED": "true",
-    "AWS_CONFIG_FILE": os.devnull,
-    "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
-}
-"""The only settings of AWS that tests and their processes have. So boto3 looks for credentials nowhere else."""
-
+# These are the only settings of AWS that tests and their processes have.
 for name in [name for name in os.environ if name.startswith("AWS_")]:
     del os.environ[name]
-os.environ.update(AWS)
+os.environ.update(aws.ENVIRONMENT)
 
 
 @pytest.fixture(scope="session")
@@ -57,8 +50,7 @@ def dynamodb_url(dynamodb_session: DynamoServer) -> str:
 @pytest.fixture(scope="session")
 def minio_session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
     """One server for all tests of a worker process that do it no harm; use `minio_url`."""
-    folder = tmp_path_factory.mktemp("minio")
-    with S3Server(folder, AWS["AWS_ACCESS_KEY_ID"], AWS["AWS_SECRET_ACCESS_KEY"]) as server:
+    with S3Server(tmp_path_factory.mktemp("minio")) as server:
         yield server
 
 

@@ -96,6 +96,25 @@ def test_all_that_an_engine_can_do_keeps_its_promises_there(on: Commands, engine
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("engine", ["mysql", "mongodb", "kubernetes", "dynamodb", "s3", "consul"])
+def test_a_store_is_started_cut_off_and_restarted_and_keeps_its_promises(on: Commands, engine: str) -> None:
+    options = ("--for", "20s", "--members", "3", "--workload", "counter,election", "--faults", "cut,restart,kill")
+    process = on.start("storm", "--out", "out", "--engine", engine, "--seed", "6", *options)
+    out, err = process.communicate(timeout=380)
+    assert process.returncode == 0, (out + err).decode()
+    assert verdicts(on.folder / "out" / engine)["counter"]["admission"]
+    assert list(Path(on.environment["TMPDIR"]).iterdir()) == []
+
+
+@pytest.mark.slow
+def test_a_store_that_is_given_is_reached_through_proxies(on: Commands, mysql_url: str) -> None:
+    done = stormed(on, "--engine", mysql_url, *QUICK, "--workload", "set", "--faults", "cut")
+    assert done.code == 0, done.out + done.err
+    assert kinds_of_faults(on.folder / "out" / "engine-1") == {"cut"}
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("engine", "code"), [("sqlite", 0), ("etcd://far.example", 2)])
 def test_without_a_stdin_it_asks_nobody(on: Commands, engine: str, code: int) -> None:
     options = ("--engine", engine, "--for", "1s", "--ttl", "0.5s", "--workload", "election", "--faults", "none")

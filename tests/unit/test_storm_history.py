@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -13,13 +14,14 @@ import pytest
 
 from holdfast.lab import history
 from holdfast.lab.checkers import CHECKERS
-from holdfast.lab.servers import eventually
+from holdfast.lab.servers import aws, eventually
+from holdfast.lab.storm.addresses import is_local
 from holdfast.lab.storm.excuses import excused
 from holdfast.lab.storm.nemesis import Nemesis
 from holdfast.lab.storm.plan import StormPlan
 from holdfast.lab.storm.recorder import Recorder
 from holdfast.lab.storm.storm import judge
-from holdfast.lab.storm.targets import StormTarget, is_local
+from holdfast.lab.storm.targets import StormTarget
 from holdfast.status.evict import FoundClaim, find_claims
 from holdfast.sync import Client, connect
 
@@ -195,6 +197,18 @@ def test_a_lost_update_fails_a_storm_in_a_cell_and_is_told_of_a_bare_file(tmp_pa
         ("rediss://h:1", [], ""),
         ("redis+sentinel://h:1/mymaster", [], ""),
         ("sqlite:///x", [], ""),
+        ("mysql://h:pw@h/h", [("h", 3306)], "mysql://h:pw@127.0.0.1:1/h"),
+        ("mysql://h/db?unix_socket=/run/mysql.sock", [], ""),
+        ("mariadb://h/db?ssl_ca=ca.pem", [], ""),
+        ("consul://:token@h/locks", [("h", 8500)], "consul://:token@127.0.0.1:1/locks"),
+        ("mongodb://h/db?directConnection=true", [("h", 27017)], "mongodb://127.0.0.1:1/db?directConnection=true"),
+        ("mongodb://h/db?directConnection=true&tls=true", [], ""),
+        ("mongodb://h/db?replicaSet=rs0", [], ""),
+        ("s3://b/f?endpoint=http://h:9&region=r", [("h", 9)], "s3://b/f?endpoint=http://127.0.0.1:1&region=r"),
+        ("dynamodb://r/t?endpoint=http%3A%2F%2Fh", [("h", 80)], "dynamodb://r/t?endpoint=http://127.0.0.1:1"),
+        ("s3://b/f?endpoint=https://h", [], ""),
+        ("s3://b/f", [], ""),
+        ("kubernetes://", [], ""),
     ],
 )  # fmt: skip
 def test_members_are_sent_through_a_proxy_before_each_host(
@@ -219,6 +233,16 @@ def test_members_are_sent_through_a_proxy_before_each_host(
         ("redis://localhost@far", False),
         ("redis+sentinel://localhost/main", False),  # which says itself where that is
         ("redis+cluster://localhost", False),
+        ("mysql://localhost/x", True),
+        ("kubernetes://", False),
+        ("kubernetes://localhost/default", False),  # which is the name of a context
+        ("dynamodb:///locks", False),
+        ("dynamodb://eu-west-1/locks?endpoint=http://127.0.0.1:8000", True),
+        ("s3://localhost/locks", False),  # which is the name of a bucket
+        ("s3://bucket?endpoint=https://far.example", False),
+        ("consul://localhost", False),
+        ("mongodb://localhost/x?replicaSet=rs0", False),
+        ("mongodb://localhost/x?directConnection=true", True),
         ("postgresql://me@localhost/x", True),
         ("postgresql:///x", True),
         ("postgresql://%2Frun%2Fpostgresql/x", True),
@@ -233,6 +257,15 @@ def test_members_are_sent_through_a_proxy_before_each_host(
 )
 def test_what_is_not_on_this_machine_is_known(url: str, here: bool) -> None:
     assert is_local(url) == here
+
+
+def test_the_users_aws_settings_are_hidden_from_local_servers_and_restored(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AWS_PROFILE", "production")
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "of the user")
+    before = dict(os.environ)
+    with aws.local_credentials():
+        assert {name: value for name, value in os.environ.items() if name.startswith("AWS_")} == aws.ENVIRONMENT
+    assert os.environ == before
 
 
 def test_a_postgresql_that_the_environment_names_is_not_on_this_machine(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -20,10 +20,11 @@ from ..lab import report
 from ..lab.rivals import RIVALS
 from ..lab.rivals.beside import ENDURED, beside
 from ..lab.servers import NotInstalled
+from ..lab.storm.addresses import is_local
 from ..lab.storm.crew import Interrupted
 from ..lab.storm.plan import FAULTS, StormPlan
 from ..lab.storm.storm import StormOutcome, impossible_faults, run, unsupported_workloads
-from ..lab.storm.targets import SITES, StormTarget, existing_target, is_local, started_target
+from ..lab.storm.targets import SITES, StormTarget, existing_target, started_target
 from ..lab.storm.workloads import WORKLOADS
 from ..processes.signals import ENDING, handling
 from .output import say
@@ -37,10 +38,12 @@ all faults are repaired, and everything that the processes recorded is checked.
 
 \b
   holdfast storm                                          # SQLite and Redis; servers are started for the test
-  holdfast storm --engine postgres --for 10m              # or {places}
+  holdfast storm --engine postgres --for 10m              # or another of the engines below
   holdfast storm --engine redis://localhost --for 60s     # your engine; only processes of the test are disturbed
   holdfast storm --workload counter,set --faults pause,kill --seed 7
   holdfast storm --rival redis-py,kazoo                   # other libraries' locks under the same faults
+
+Engines that can be started: {places}.
 
 \b
 Workloads:

@@ -10,7 +10,7 @@ from .server import ServerProcess, find_program
 
 
 class DynamoServer(ServerProcess):
-    """A dynalite for tests, which keeps its data in memory."""
+    """A dynalite for tests, which keeps its data when it is restarted."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -26,7 +26,8 @@ class DynamoServer(ServerProcess):
 
     def argv(self) -> list[str]:
         program = find_program("dynamodb", "dynalite", package="dynalite of npm")
-        return [program, "--host", "127.0.0.1", "--port", str(self.port), "--createTableMs", "0"]
+        listen = ["--host", "127.0.0.1", "--port", str(self.port)]
+        return [program, *listen, "--path", str(self.folder / "data"), "--createTableMs", "0"]
 
     def answers(self) -> bool:
         socket.create_connection(("127.0.0.1", self.port), 1).close()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import http.client
 import json
 import ssl
-import subprocess
 from pathlib import Path
 from types import TracebackType
 from typing import Any
@@ -54,10 +53,15 @@ class KubernetesServer(ServerProcess):
         ]  # fmt: skip
 
     def start(self) -> None:
-        if self.etcd.process is None:
-            self.etcd.start()
-            self._openssl("req -x509 -subj /CN=clients -keyout clients.key -out clients.crt")
-        super().start()
+        try:
+            if self.etcd.process is None:
+                self.etcd.apart = self.apart
+                self.etcd.start()
+                self._openssl("req -x509 -subj /CN=clients -keyout clients.key -out clients.crt")
+            super().start()
+        except BaseException:
+            self.etcd.kill()
+            raise
 
     def launch(self) -> None:
         lines = [
@@ -72,7 +76,7 @@ class KubernetesServer(ServerProcess):
         key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2"
         name, _, options = command.partition(" ")
         arguments = [name, *(key.split() if name == "req" else ()), *options.split()]
-        subprocess.run(["openssl", *arguments], cwd=self.folder, check=True, capture_output=True)
+        self.run_program(["openssl", *arguments])
 
     def certificate(self, user: str) -> tuple[Path, Path]:
         """Create a certificate by which a user can log in. Return its file, and the file with its key."""
@@ -116,10 +120,14 @@ class KubernetesServer(ServerProcess):
         status, reply = self.request("POST", path, body)
         assert status == 201, reply
 
+    @property
+    def _newest_namespace(self) -> str:
+        return f"space-{self._count}"
+
     def new_namespace(self) -> str:
         """Create a Kubernetes namespace in which a user has only the rights that holdfast needs."""
         self._count += 1
-        name = f"space-{self._count}"
+        name = self._newest_namespace
         self.create("/api/v1/namespaces", "Namespace", name)
         path, rule = f"/apis/{RIGHTS}/v1/namespaces/{name}", {"apiGroups": ["coordination.k8s.io"]}
         self.create(f"{path}/roles", "Role", "locks", rules=[{**rule, "resources": ["leases"], "verbs": list(VERBS)}])
@@ -130,23 +138,27 @@ class KubernetesServer(ServerProcess):
         eventually(lambda: self.request("GET", lease, token=WORKER)[0] == 404, what="the rights are not in force")
         return name
 
-    def kubeconfig(self, namespace: str, user: dict[str, Any] | None = None) -> Path:
+    def kubeconfig(self, namespace: str, user: dict[str, Any] | None = None, port: int = 0) -> Path:
         """Write a kubeconfig file for this server, and return its path."""
-        # `user` has the credentials. By default they are the worker's token.
-        cluster = {"server": f"https://{self.address}", "certificate-authority": str(self.ca)}
+        # `user` has the credentials. By default they are the worker's token. `port` replaces that of the server.
+        cluster = {"server": f"https://127.0.0.1:{port or self.port}", "certificate-authority": str(self.ca)}
         content = {
             "current-context": "test",
             "contexts": [{"name": "test", "context": {"cluster": "c", "user": "u", "namespace": namespace}}],
             "clusters": [{"name": "c", "cluster": cluster}],
             "users": [{"name": "u", "user": user or {"token": WORKER}}],
         }
-        file = self.folder / f"{namespace}.kubeconfig"
+        file = self.folder / f"{namespace}{f'-{port}' * bool(port)}.kubeconfig"
         file.write_text(json.dumps(content))  # which is YAML as well
         return file
 
     def new_url(self) -> str:
         """Return a URL with a new, empty Kubernetes namespace."""
         return f"kubernetes://?kubeconfig={self.kubeconfig(self.new_namespace())}"
+
+    def url_by_port(self, port: int) -> str:
+        """Return a URL with the newest namespace that leads to another port, such as that of a proxy."""
+        return f"kubernetes://?kubeconfig={self.kubeconfig(self._newest_namespace, port=port)}"
 
     @property
     def url(self) -> str:

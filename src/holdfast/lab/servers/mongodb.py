@@ -27,6 +27,11 @@ class MongoServer(ServerProcess):
     def url(self) -> str:
         return f"mongodb://127.0.0.1:{self.port}/test{f'?replicaSet={self.replica_set}' * bool(self.replica_set)}"
 
+    @property
+    def direct_url(self) -> str:
+        """A URL whose clients keep to the address in it, which may therefore be replaced by that of a proxy."""
+        return f"mongodb://127.0.0.1:{self.port}/test?directConnection=true"
+
     def new_url(self) -> str:
         """Return a URL with a new MongoDB collection."""
         return f"{self.url}{'&' if self.replica_set else '?'}collection=holdfast-{next(self._numbers)}"

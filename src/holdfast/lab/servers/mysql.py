@@ -6,7 +6,6 @@ import itertools
 import os
 import shutil
 import socket
-import subprocess
 from pathlib import Path
 
 from .server import NotInstalled, ServerProcess, find_program, programs_folder
@@ -79,8 +78,7 @@ class MySqlServer(ServerProcess):
         else:
             options = ["--auth-root-authentication-method=normal", "--skip-test-db"]
             command = [installer, "--no-defaults", *self._base(program), f"--datadir={self.data}", *user, *options]
-        with (self.folder / "log").open("ab") as log:
-            subprocess.run(command, check=True, stdout=log, stderr=log, cwd=self.folder)
+        self.run_program(command)
 
     @staticmethod
     def _installer_path(program: str) -> str:

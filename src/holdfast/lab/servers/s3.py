@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import http.client
 import itertools
-import os
-import subprocess
 from pathlib import Path
 
+from .aws import ACCESS_KEY, SECRET_KEY
 from .server import ServerProcess, find_program, free_port
 
 
@@ -16,7 +15,7 @@ class S3Server(ServerProcess):
 
     bucket = "locks"
 
-    def __init__(self, folder: Path, access_key: str, secret_key: str) -> None:
+    def __init__(self, folder: Path, access_key: str = ACCESS_KEY, secret_key: str = SECRET_KEY) -> None:
         super().__init__(folder)
         self._keys = access_key, secret_key
         self._numbers = itertools.count()
@@ -35,14 +34,11 @@ class S3Server(ServerProcess):
         addresses = ["--address", f"127.0.0.1:{self.port}", "--console-address", f"127.0.0.1:{free_port()}"]
         return [program, "server", str(self.folder / "data"), *addresses]
 
-    def launch(self) -> None:
+    def environment(self) -> dict[str, str]:
         user, password = self._keys
         settings = {"MINIO_ROOT_USER": user, "MINIO_ROOT_PASSWORD": password}
         quiet = {"MINIO_UPDATE": "off", "MINIO_CALLHOME_ENABLE": "off", "MINIO_BROWSER": "off"}
-        with (self.folder / "log").open("ab") as log:
-            self.process = subprocess.Popen(
-                self.argv(), cwd=self.folder, stdout=log, stderr=log, env={**os.environ, **settings, **quiet}
-            )
+        return settings | quiet
 
     def answers(self) -> bool:
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=2)

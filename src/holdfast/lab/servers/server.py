@@ -21,11 +21,13 @@ from ...errors import Misuse, Unsupported
 class NotInstalled(Unsupported, FileNotFoundError):
     """Raised when a server cannot be started, because its program is not installed.
 
-    The message names the Debian package that has the program.
+    The message names the package that has the program.
     """
 
     def __init__(self, program: str, package: str) -> None:
-        super().__init__(f"{program} is not installed: on Debian and Ubuntu it is in the package {package}")
+        # `package` is the name of a Debian package, or a text like "dynalite of npm".
+        where = "it is" if " of " in package else "on Debian and Ubuntu it is"
+        super().__init__(f"{program} is not installed: {where} in the package {package}")
 
 
 def programs_folder(engine: str) -> str | None:
@@ -104,6 +106,10 @@ class ServerProcess:
         """Return the command line that starts the server."""
         raise NotImplementedError
 
+    def environment(self) -> dict[str, str]:
+        """Return the environment variables that the server needs besides those of this process."""
+        return {}
+
     def answers(self) -> bool:
         """Return whether the server accepts requests. May raise `OSError` while it is not listening."""
         raise NotImplementedError
@@ -126,10 +132,19 @@ class ServerProcess:
 
     def launch(self) -> None:
         """Start the server's process without waiting until it accepts requests."""
+        self.process = self._spawn(self.argv())
+
+    def run_program(self, command: list[str]) -> None:
+        """Run a program in the server's folder, such as one that creates its data, and wait until it has ended."""
+        if self._spawn(command).wait():
+            raise RuntimeError(f"{command[0]} failed: see {self.folder / 'log'}")
+
+    def _spawn(self, command: list[str]) -> subprocess.Popen[bytes]:
         with (self.folder / "log").open("ab") as log:
-            self.process = subprocess.Popen(
-                self.argv(), cwd=self.folder, stdout=log, stderr=log, process_group=0 if self.apart else None
-            )
+            return subprocess.Popen(
+                command, cwd=self.folder, stdout=log, stderr=log, env={**os.environ, **self.environment()},
+                process_group=0 if self.apart else None,
+            )  # fmt: skip
 
     def comes_up(self) -> bool:
         """Wait until the server accepts requests. Return False if it ended or took too long."""

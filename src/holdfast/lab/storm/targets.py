@@ -3,24 +3,28 @@
 from __future__ import annotations
 
 import contextlib
-import re
 import tempfile
 from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from ...engines import POSTGRES_SCHEMES, engine_for
+from ...engines import engine_for
+from ...engines.document.timing import DRIFT_SHARE
 from ...errors import Misuse
 from ...secret_url import SecretUrl
 from ..servers import ServerProcess
+from ..servers.aws import local_credentials
+from ..servers.consul import ConsulServer
+from ..servers.dynamodb import DynamoServer
 from ..servers.etcd import EtcdServer
+from ..servers.kubernetes import KubernetesServer
+from ..servers.mysql import MySqlServer
 from ..servers.quorum import SYNCED, QuorumServers
 from ..servers.redis import RedisServer
-
-PORTS = {"redis": 6379, "valkey": 6379, "redis+quorum": 6379, "postgresql": 5432, "postgres": 5432, "etcd": 2379,
-         "zookeeper": 2181}  # fmt: skip
-"""The default ports of schemes whose URL lists all hosts. Only for these can a proxy be placed before each host."""
+from ..servers.s3 import S3Server
+from .addresses import Address, hosts_in, proxied
 
 TTL_S = 2.0
 
@@ -39,63 +43,17 @@ class StormTarget:
     """The longest time until the claims of a dead process expire."""
     servers: Sequence[ServerProcess] = ()
     flushes: bool = False
+    url_by_port: Callable[[int], str] | None = None
+    """For one server whose address is not in the URL: returns a URL that leads to another port, that of its proxy."""
 
     @property
-    def hosts(self) -> list[tuple[str, int]]:
-        """The host and port of each server in the URL, so that proxies can be put in front of the servers."""
-        # The list is empty if clients also get addresses from elsewhere, such as a Redis cluster's own list of nodes.
-        scheme, _, rest = self.url.partition("://")
-        if scheme not in PORTS or (scheme in POSTGRES_SCHEMES and not _names_its_hosts(self.url)):
-            return []
-        return [_host(one, PORTS[scheme]) for one in _netloc(rest).split(",")]
+    def hosts(self) -> list[Address]:
+        """The host and port of each server, or an empty list if no proxies can be put in front of the servers."""
+        return hosts_in(self.url) if self.url_by_port is None else [("127.0.0.1", self.servers[0].port)]
 
-    def through(self, ports: Mapping[tuple[str, int], int]) -> str:
-        """Return the URL with each server replaced by its proxy."""
-        # `ports` maps the host and port of a server to the proxy's port.
-        scheme, mark, rest = self.url.partition("://")
-        where = _netloc(rest)
-        proxied = ",".join(f"127.0.0.1:{ports[_host(one, PORTS[scheme])]}" for one in where.split(","))
-        return SecretUrl(scheme + mark + rest.replace(where, proxied, 1))
-
-
-def _netloc(rest: str) -> str:
-    """Return the hosts and ports in a URL, without the login."""
-    return re.split(r"[/?#]", rest, maxsplit=1)[0].rpartition("@")[2]
-
-
-def _host(text: str, port: int) -> tuple[str, int]:
-    """Split a text like ``host:port`` into the host and the port."""
-    host, _, port_text = text.rpartition(":") if re.search(r":\d+$", text) else (text, "", "")
-    return host.strip("[]") or "127.0.0.1", int(port_text or port)
-
-
-def is_local(url: str) -> bool:
-    """Return whether all servers that a URL leads to are certainly on this machine."""
-    # The result is False for sentinels and clusters, since they may send clients to other machines.
-    scheme, _, rest = url.partition("://")
-    if scheme in ("sqlite", "unix"):
-        return True
-    if scheme in POSTGRES_SCHEMES:
-        from ...engines.postgres.target import Postgres
-
-        target = Postgres(url)
-        return all(map(_is_local_host, [*target.hosts, *target.listener.hosts]))
-    if scheme.endswith(("+sentinel", "+cluster")):
-        return False
-    return all(_is_local_host(_host(one, 0)[0]) for one in _netloc(rest).split(","))
-
-
-def _is_local_host(host: str) -> bool:
-    return host in ("", "localhost", "::1") or host.startswith(("/", "@")) or bool(re.fullmatch(r"127(\.\d+){3}", host))
-
-
-def _names_its_hosts(url: str) -> bool:
-    """Return whether a PostgreSQL URL names all servers before the path."""
-    # Parameters and environment variables can name servers, too.
-    from ...engines.postgres.target import Postgres
-
-    named = [_host(one, 0)[0] for one in _netloc(url.partition("://")[2]).split(",")]
-    return named == Postgres(url).hosts
+    def through(self, ports: Mapping[Address, int]) -> str:
+        """Return the URL with each server replaced by its proxy. ``ports`` has the port of each server's proxy."""
+        return proxied(self.url, ports) if self.url_by_port is None else self.url_by_port(ports[self.hosts[0]])
 
 
 class StormSite(NamedTuple):
@@ -103,14 +61,16 @@ class StormSite(NamedTuple):
 
     title: str
     serve: Callable[[Path], Any] | None = None
-    """Returns a context manager that runs the engine's servers in a folder, and has their ``url``."""
+    """Returns a context manager that runs the engine's servers in a folder."""
     least_ttl_s: float = 0.1
     expiry_s: Callable[[float], float] = lambda ttl_s: ttl_s
     """Returns the longest time until the claims of a dead process expire, for a given length of leases."""
-    on_sessions: bool = False
-    """Whether leases depend on a session, whose length the URL must give."""
+    url: Callable[[Any, float], str] = lambda servers, ttl_s: servers.url
+    """Returns the URL of the running servers, for a given length of leases."""
     flushes: bool = False
     """Whether the servers can be made to lose all their data."""
+    environment: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext
+    """Returns a context manager that sets the environment variables which clients of these servers need."""
 
 
 def _redis(folder: Path) -> RedisServer:
@@ -137,6 +97,23 @@ def _zookeeper(folder: Path) -> Any:
     return ZooKeeperServer(folder)
 
 
+def _mongodb(folder: Path) -> Any:
+    # pymongo may not be installed, so import the class only here.
+    from ..servers.mongodb import MongoServer
+
+    return MongoServer(folder)
+
+
+def _new_url(server: Any, ttl_s: float) -> str:
+    return str(server.new_url())
+
+
+def _observed_expiry_s(ttl_s: float) -> float:
+    """Return how long a store without a clock keeps the locks of a dead process at most, in seconds."""
+    # A client that first sees a lease when it is nearly over has to observe it for its whole length.
+    return 2 * ttl_s * (1 + DRIFT_SHARE)
+
+
 def _etcd_expiry_s(ttl_s: float) -> float:
     """Return for how many seconds at most etcd keeps the locks of a dead process."""
     # etcd's lease is a quarter longer than ``ttl_s``, in whole seconds, and ends up to 0.5 s late.
@@ -155,7 +132,17 @@ SITES = {
     "quorum": StormSite("a quorum of three Redis", _quorum),
     "postgres": StormSite("PostgreSQL", _postgres),
     "etcd": StormSite("etcd", EtcdServer, least_ttl_s=2.0, expiry_s=_etcd_expiry_s),
-    "zookeeper": StormSite("ZooKeeper", _zookeeper, expiry_s=_session_expiry_s, on_sessions=True),
+    "zookeeper": StormSite(
+        "ZooKeeper", _zookeeper, expiry_s=_session_expiry_s, url=lambda server, ttl_s: f"{server.url}?ttl_s={ttl_s:g}"
+    ),
+    "mysql": StormSite("MySQL", MySqlServer),
+    "mongodb": StormSite("MongoDB", _mongodb, expiry_s=_observed_expiry_s, url=lambda server, _: server.direct_url),
+    "kubernetes": StormSite("Kubernetes", KubernetesServer, expiry_s=_observed_expiry_s, url=_new_url),
+    "dynamodb": StormSite(
+        "DynamoDB (dynalite)", DynamoServer, expiry_s=_observed_expiry_s, url=_new_url, environment=local_credentials
+    ),
+    "s3": StormSite("S3 (MinIO)", S3Server, expiry_s=_observed_expiry_s, url=_new_url, environment=local_credentials),
+    "consul": StormSite("Consul", ConsulServer, expiry_s=_observed_expiry_s),
 }
 """The engines that a storm can start, by name."""
 
@@ -187,6 +174,6 @@ def started_target(name: str, ttl_s: float = TTL_S) -> Generator[StormTarget]:
         servers: list[ServerProcess] = getattr(made, "servers", [made])
         for server in servers:
             server.apart = True
-        with made:
-            url = f"{made.url}?ttl_s={ttl_s:g}" if site.on_sessions else made.url
-            yield StormTarget(site.title, url, ttl_s, expiry_s, servers, site.flushes)
+        with site.environment(), made:
+            url_by_port = getattr(made, "url_by_port", None)
+            yield StormTarget(site.title, site.url(made, ttl_s), ttl_s, expiry_s, servers, site.flushes, url_by_port)

@@ -1,0 +1,31 @@
+"""The credentials of the local servers that stand for DynamoDB and S3."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Generator
+
+ACCESS_KEY, SECRET_KEY = "a-key-for-tests", "a-secret-for-tests"
+
+ENVIRONMENT = {
+    "AWS_ACCESS_KEY_ID": ACCESS_KEY,
+    "AWS_SECRET_ACCESS_KEY": SECRET_KEY,
+    "AWS_EC2_METADATA_DISABLED": "true",
+    "AWS_CONFIG_FILE": os.devnull,
+    "AWS_SHARED_CREDENTIALS_FILE": os.devnull,
+}
+"""The settings with which boto3 uses these keys, and looks for credentials nowhere else."""
+
+
+@contextlib.contextmanager
+def local_credentials() -> Generator[None]:
+    """Replace the settings of AWS in the environment of this process and its children, and restore them afterwards."""
+    before = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("AWS_")}
+    os.environ.update(ENVIRONMENT)
+    try:
+        yield
+    finally:
+        for name in ENVIRONMENT:
+            os.environ.pop(name, None)
+        os.environ.update(before)

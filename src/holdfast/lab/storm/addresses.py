@@ -1,0 +1,103 @@
+"""Find the servers in an engine's URL: to put proxies before them, and to know whether they are on this machine."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+from ...engines import POSTGRES_SCHEMES
+from ...engines.common.urls import parse_options
+from ...secret_url import SecretUrl
+
+Address = tuple[str, int]
+"""The host and the port of a server."""
+
+PORTS = {"redis": 6379, "valkey": 6379, "redis+quorum": 6379, "postgresql": 5432, "postgres": 5432, "etcd": 2379,
+         "zookeeper": 2181, "mysql": 3306, "mariadb": 3306, "mongodb": 27017, "consul": 8500, "http": 80}  # fmt: skip
+"""The default ports of schemes whose URL can list all hosts. Only for these can a proxy be placed before each host."""
+
+AWS_SCHEMES = ("dynamodb", "s3")
+"""The schemes whose URL names its server in the option ``endpoint``."""
+
+
+def hosts_in(url: str) -> list[Address]:
+    """Return the servers in a URL, or an empty list if proxies cannot be put before them.
+
+    That is so with TLS, and if clients also get addresses from elsewhere, such as a Redis cluster's list of nodes.
+    """
+    scheme, _, rest = url.partition("://")
+    if scheme in AWS_SCHEMES:
+        return hosts_in(_option(url, "endpoint"))
+    if scheme not in PORTS or not _names_its_hosts(url):
+        return []
+    return [_host(one, PORTS[scheme]) for one in _netloc(rest).split(",")]
+
+
+def proxied(url: str, ports: Mapping[Address, int]) -> str:
+    """Return a URL with each server replaced by its proxy. ``ports`` has the port of each server's proxy."""
+    scheme, mark, rest = url.partition("://")
+    if scheme in AWS_SCHEMES:
+        endpoint = proxied(_option(url, "endpoint"), ports)
+        return SecretUrl(re.sub(r"(?<=[?&]endpoint=)[^&]*", lambda _: endpoint, url))
+    authority = re.split(r"[/?#]", rest, maxsplit=1)[0]
+    login, at, where = authority.rpartition("@")
+    proxies = ",".join(f"127.0.0.1:{ports[_host(one, PORTS[scheme])]}" for one in where.split(","))
+    return SecretUrl(scheme + mark + login + at + proxies + rest.removeprefix(authority))
+
+
+def is_local(url: str) -> bool:
+    """Return whether all servers that a URL leads to are certainly on this machine."""
+    scheme, _, rest = url.partition("://")
+    if scheme in ("sqlite", "unix"):
+        return True
+    if scheme in POSTGRES_SCHEMES:
+        from ...engines.postgres.target import Postgres
+
+        target = Postgres(url)
+        return all(map(_is_local_host, [*target.hosts, *target.listener.hosts]))
+    if scheme in AWS_SCHEMES:
+        return bool(endpoint := _option(url, "endpoint")) and is_local(endpoint)
+    if _leads_to_other_servers(url):
+        return False
+    return all(_is_local_host(_host(one, 0)[0]) for one in _netloc(rest).split(","))
+
+
+def _leads_to_other_servers(url: str) -> bool:
+    """Return whether requests may end at servers that a URL does not name."""
+    scheme = url.partition("://")[0]
+    if scheme == "mongodb":  # each member of a replica set tells its clients of the others
+        return not re.search(r"[?&]directconnection=true(&|$)", url, re.IGNORECASE)
+    # A kubeconfig names the cluster, and an agent of Consul passes requests on.
+    return scheme in ("kubernetes", "consul", "consuls") or scheme.endswith(("+sentinel", "+cluster", "+srv"))
+
+
+def _names_its_hosts(url: str) -> bool:
+    """Return whether clients connect only to the servers that a URL names before its path, and without TLS."""
+    scheme, _, rest = url.partition("://")
+    if scheme in POSTGRES_SCHEMES:  # parameters and environment variables can name servers, too
+        from ...engines.postgres.target import Postgres
+
+        return [_host(one, 0)[0] for one in _netloc(rest).split(",")] == Postgres(url).hosts
+    if scheme == "mongodb":
+        return not _leads_to_other_servers(url) and not re.search(r"[?&](tls|ssl)", url, re.IGNORECASE)
+    return not (scheme in ("mysql", "mariadb") and (_option(url, "unix_socket") or _option(url, "ssl_ca")))
+
+
+def _option(url: str, name: str) -> str:
+    """Return the value of an option in a URL, or '' if it is not there."""
+    return parse_options(url.partition("?")[2]).get(name, "")
+
+
+def _netloc(rest: str) -> str:
+    """Return the hosts and ports in a URL, without the login."""
+    return re.split(r"[/?#]", rest, maxsplit=1)[0].rpartition("@")[2]
+
+
+def _host(text: str, port: int) -> Address:
+    """Split a text like ``host:port`` into the host and the port."""
+    host, _, port_text = text.rpartition(":") if re.search(r":\d+$", text) else (text, "", "")
+    return host.strip("[]") or "127.0.0.1", int(port_text or port)
+
+
+def _is_local_host(host: str) -> bool:
+    return host in ("", "localhost", "::1") or host.startswith(("/", "@")) or bool(re.fullmatch(r"127(\.\d+){3}", host))
