@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import json
 from collections.abc import Callable, Generator, Iterator, Sequence
 from random import Random
 from typing import Any, ClassVar, TypeVar
 
 from holdfast.contract import Deliver, Request
-from holdfast.engines.document.client import Call, DocumentClient, Environment, Pause
+from holdfast.engines.document.bells import signals_in
+from holdfast.engines.document.client import DocumentClient, Environment
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.names import bell_of
+from holdfast.engines.document.steps import Call, Pause
 from holdfast.engines.document.store import Document
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.memory import MemoryEngine
 from holdfast.errors import HoldfastError, OutcomeUnknown, Unavailable
-from holdfast.model import Signal, Turnstile
+from holdfast.model import Turnstile
 
 from .backends import Backend, ClaimStatus, broken
 from .clocks import EPOCH_S, Clock
@@ -196,21 +200,22 @@ class DocumentLink:
             self._scheduler.at(self._scheduler.now, self._process, sleeper, None)
 
     async def _look(self) -> None:
-        """Look at queues whenever that is due, as the thread of a real client does."""
-        news = self._client.news
+        """Look at queues and delete unused ones whenever that is due, as the thread of a real client does."""
+        client = self._client
         while True:
-            next_at = news.next_at()
+            next_at = min(client.news.next_at(), client.rest_at())
             if next_at > self._clock.now():
                 self._sleeper = wake = Wake(self._scheduler.task)
                 self._clock.at(min(next_at, self._clock.now() + 3600.0), self._process, wake)
                 await suspended()
                 self._sleeper = None
-            for turnstile in news.due():
+            operations = [functools.partial(client.look, turnstile) for turnstile in client.news.due()]
+            if client.rest_at() <= self._clock.now():
+                operations.append(functools.partial(client.clear_away))
+            for operation in operations:
                 until = self._clock.now() + 1.0
-                try:
-                    await self._run(self._client.look(turnstile, until), until)
-                except HoldfastError:
-                    continue
+                with contextlib.suppress(HoldfastError):
+                    await self._run(operation(until), until)
 
     async def _hear(self) -> None:
         """Wait until other clients have news for this one, as the other thread of a real client does."""
@@ -218,9 +223,8 @@ class DocumentLink:
         while True:
             found = await self._send(Call("wait", (key, None)), self.WAIT_S)
             if isinstance(found, Document):
-                for line in found.text.splitlines()[1:]:
-                    kind, _, claim_id = line.partition(" ")
-                    self._client.news.hear(Signal(kind, claim_id))
+                for signal in signals_in(found):
+                    self._client.news.hear(signal)
                 found = await self._send(Call("delete", (key, found.version)), 1.0)
             if isinstance(found, Exception):
                 await self._sleep(0.1)

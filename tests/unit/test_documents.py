@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import os
 import signal
@@ -13,17 +14,20 @@ from typing import Any
 import pytest
 
 import holdfast
+import holdfast.aio
+from holdfast.contract import TOMBSTONE_S
 from holdfast.engines.common.queue_change import QueueChange, QueueTime
 from holdfast.engines.document import DocumentStore, Throttled, client
-from holdfast.engines.document.client import DocumentClient, Environment, Pause
+from holdfast.engines.document.client import DocumentClient, Environment
 from holdfast.engines.document.engine import DocumentEngine
-from holdfast.engines.document.links import call_store
+from holdfast.engines.document.links import AT_ONCE, call_store
 from holdfast.engines.document.names import key_of
+from holdfast.engines.document.steps import Pause
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.document.timing import StoreClock
 from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
 from holdfast.lab.servers import eventually
-from holdfast.model import Change, Claim, Fence, State, Turnstile
+from holdfast.model import ADMITTED, Change, Claim, Fence, Signal, State, Turnstile
 
 LOCK = Turnstile("lock", "x", 1)
 numbers = itertools.count()
@@ -75,7 +79,12 @@ class Machine:
         self.client = DocumentClient(environment, "", f"inbox{id}", lambda look_at: None)
 
     def call(self, request: Any) -> Any:
-        operation = request.body(self.client, self.now + 10)
+        return self._run(request.body(self.client, self.now + 10))
+
+    def clear_away(self) -> None:
+        self._run(self.client.clear_away(self.now + 10))
+
+    def _run(self, operation: Any) -> Any:
         try:
             step = next(operation)
             while True:
@@ -362,13 +371,113 @@ def test_tokens_rise_though_the_document_was_deleted_meanwhile() -> None:
         one.now += 4000
         one.wall += 4000
         assert one.client.rest_at() <= one.now
-        operation = one.client.clear_away(one.now + 10)
-        step = next(operation)
-        with pytest.raises(StopIteration):
-            operation.send(call_store(store, step, 1.0))
+        one.clear_away()
         assert store.list("queue.", "", 1.0) == []
         one = Machine(store, now=one.now, wall=one.wall - 1000)  # a machine whose clock is late
     assert tokens == sorted(set(tokens))
+
+
+def test_a_delayed_first_write_gets_no_token_below_that_of_a_deleted_document(monkeypatch: pytest.MonkeyPatch) -> None:
+    store = MemoryStore()
+    late, quick = Machine(store), Machine(store)
+    monkeypatch.setattr(store, "time", lambda timeout_s: 1e9 + quick.now)
+    write, tokens = store.write, list[int]()
+
+    def delayed(key: str, text: str, version: Any, timeout_s: float) -> Any:
+        """Before the first write of a queue arrives, another client uses the lock and deletes its document."""
+        if key.startswith("queue."):
+            monkeypatch.setattr(store, "write", write)
+            quick.now += 1
+            tokens.append(quick.call(quick.engine.enter(LOCK, quick.claim("quick"), False)).token)
+            quick.leave("quick")
+            late.now = quick.now = quick.now + 2
+            quick.clear_away()
+            assert store.read(key, 1.0) is None
+        return write(key, text, version, timeout_s)
+
+    monkeypatch.setattr(store, "write", delayed)
+    token = late.call(late.engine.enter(LOCK, late.claim("late"), False)).token
+    assert token > tokens[0]
+
+
+def test_a_document_is_deleted_once_its_tombstones_have_expired(monkeypatch: pytest.MonkeyPatch) -> None:
+    store = MemoryStore()
+    one = Machine(store)
+    monkeypatch.setattr(store, "time", lambda timeout_s: 1e9 + one.now)
+    one.enter("a")
+    one.call(one.engine.leave(LOCK, "a", True))
+    one.now += 2
+    one.clear_away()
+    assert one.enter("a") is State.TOMBSTONED
+    one.now += 2 * TOMBSTONE_S
+    one.enter("b")
+    one.leave("b")
+    one.now += 2
+    one.clear_away()
+    assert store.list("queue.", "", 1.0) == []
+
+
+# -- replies that overtake each other
+
+
+def test_a_slow_reply_does_not_hide_a_later_change_that_the_store_has_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    store = MemoryStore(tells_time=False)
+    holder, waiter = Machine(store), Machine(store)
+    heard: list[Signal] = []
+    waiter.client.news.deliver = heard.append
+    holder.enter("a")
+    write = store.write
+
+    def slow(key: str, text: str, version: Any, timeout_s: float) -> Any:
+        """The holder leaves, and the watch reports that, before the waiter learns that it has entered."""
+        monkeypatch.setattr(store, "write", write)
+        new = write(key, text, version, timeout_s)
+        holder.leave("a")
+        waiter.client.receive(LOCK, store.read(key, 1.0))
+        waiter.now += 0.01
+        return new
+
+    monkeypatch.setattr(store, "write", slow)
+    assert waiter.enter("b") is State.WAITING
+    assert heard == [Signal(ADMITTED, "b")]
+
+
+def test_tasks_that_wait_for_a_slow_store_do_not_hold_up_renewals(monkeypatch: pytest.MonkeyPatch) -> None:
+    store, go_on = FaultyStore(), threading.Event()
+    read = store.read
+    monkeypatch.setattr(store, "read", lambda key, timeout_s: ("slow" in key and go_on.wait(), read(key, timeout_s))[1])
+
+    async def main() -> None:
+        async with holdfast.aio.connect(store, patience_s=100) as hf, hf.lock("held", ttl_s=3):
+            others = [asyncio.create_task(hf.lock(f"slow {number}").acquire()) for number in range(3 * AT_ONCE)]
+            try:
+                writes = store.calls["write"]
+                await asyncio.to_thread(eventually, lambda: store.calls["write"] > writes, 20, "nothing was renewed")
+            finally:
+                go_on.set()
+                await asyncio.gather(*others)
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("how", ["lose", "resend"])
+@pytest.mark.parametrize("number", range(6))
+def test_a_lost_reply_at_the_first_use_does_not_make_a_good_store_look_bad(how: str, number: int) -> None:
+    store, calls = MemoryStore(), itertools.count()
+
+    def unreliable(method: Any) -> Any:
+        def call(*args: Any) -> Any:
+            if next(calls) == number:
+                method(*args)
+                if how == "lose":
+                    raise TimeoutError("timed out")
+            return method(*args)
+
+        return call
+
+    store.write, store.delete = unreliable(store.write), unreliable(store.delete)  # type: ignore[method-assign]
+    with holdfast.connect(store) as hf, hf.lock("x") as lease:
+        assert lease.is_held
 
 
 # -- keys

@@ -10,39 +10,26 @@ write of another client. So each write has a new id, and the document contains t
 from __future__ import annotations
 
 import contextlib
+import functools
 from collections import OrderedDict
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from ...contract import LAYOUT
-from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported, other_layout
+from ...errors import Misuse, OutcomeUnknown, Unavailable
 from ...model import NEVER_S, ClaimStatus, Listed, Signal, Turnstile
-from ..common.queue_change import QueueChange
+from ..common.queue_change import ClaimQueue, QueueChange
+from .bells import ring
 from .contents import CELL, QUEUE, RECENT, CellState, Format, Known, QueueState, from_text, name_in, to_text
-from .names import LAYOUT_KEY, bell_of, key_of, space
+from .first_use import check_store
+from .names import LAYOUT_KEY, key_of, space
 from .news import News
+from .steps import Call, Pause, Steps
 from .store import Document, Throttled
 from .timing import ObservedTime, StoreClock, Timing
 
 S = TypeVar("S")
 T = TypeVar("T")
 
-
-class Call(NamedTuple):
-    """A call to the store that keeps the locks."""
-
-    method: str
-    args: tuple[Any, ...]
-
-
-class Pause(NamedTuple):
-    """A pause before the next call to a store."""
-
-    pause_s: float
-
-
-Steps = Generator[Call | Pause, Any, T]
-"""An operation that yields calls and pauses, receives the replies, and returns a result."""
 
 QUEUES_KEPT = 4096
 CELLS_KEPT = 64
@@ -129,7 +116,7 @@ class DocumentClient:
     def _prepare(self, until: float) -> Steps[None]:
         """Check the store before the first request, and read its clock regularly."""
         if not self._is_ready:
-            yield from self._check_layout(until)
+            yield from check_store(functools.partial(self._ask, until), self._environment.new_id)
             if (yield from self._read_clock(until, StoreClock(self._clock))) is None:
                 self._timing = ObservedTime(self._clock, self._environment.wall, self._environment.machine)
             self._is_ready = True
@@ -144,44 +131,16 @@ class DocumentClient:
             self._timing = clock
         return told
 
-    def _check_layout(self, until: float) -> Steps[None]:
-        """Raise an error if the store's documents have the format of another release."""
-        found: Document | None = yield from self._ask(until, "read", LAYOUT_KEY)
-        if found is None:
-            yield from self._probe(until)
-            text = f'{{"layout":{LAYOUT},"id":"{self._environment.new_id()}"}}'
-            yield from self._ask(until, "write", LAYOUT_KEY, text, None)  # another client may have been faster
-        elif f'"layout":{LAYOUT},' not in found.text:
-            raise other_layout("this store", found.text.partition('"layout":')[2].partition(",")[0] or "?", LAYOUT)
-
-    def _probe(self, until: float) -> Steps[None]:
-        """Raise `Unsupported` if the store ignores the conditions of conditional writes."""
-        key = f"probe.{self._environment.new_id()}"
-
-        def write(version: Any) -> Steps[Any]:
-            return (yield from self._ask(until, "write", key, f'{{"probe":"{self._environment.new_id()}"}}', version))
-
-        first = yield from write(None)
-        works = first is not None and (yield from write(None)) is None
-        second = (yield from write(first)) if works else None
-        works = second is not None and (yield from write(first)) is None
-        works = works and not (yield from self._ask(until, "delete", key, first))
-        works = works and (yield from self._ask(until, "delete", key, second))
-        if not works:
-            raise Unsupported(
-                "this store ignores the condition of a write or a deletion (compare and swap), so two clients could "
-                "get the same lock: use another store, or a newer release of it"
-            )
-
     # -- documents
 
     def _read(self, form: Format[S], key: str, name: str, known: Known[S] | None, until: float) -> Steps[Known[S]]:
-        as_of = self._clock()
+        asked_at = self._clock()
         found: Document | None = yield from self._ask(until, "read", key)
         if found is None:
-            return Known(as_of=as_of)
+            return Known(asked_at=asked_at, answered_at=self._clock())
         state = None if known is None else known.state
-        return from_text(form, name, found.text, found.version, state, self._timing)._replace(as_of=as_of)
+        known = from_text(form, name, found.text, found.version, state, self._timing)
+        return known._replace(asked_at=asked_at, answered_at=self._clock())
 
     def _write(self, key: str, text: str, version: Any, until: float) -> Steps[Any]:
         if len(text) > self._environment.most_bytes:
@@ -224,7 +183,7 @@ class DocumentClient:
         while True:
             outcome = decide(known.state, may_be_done)
             if outcome.state is not known.state and outcome.state is not None:
-                id = self._environment.new_id()
+                id, asked_at = self._environment.new_id(), self._clock()
                 writes, recent = known.writes + 1, (*known.recent, id)[-RECENT:]
                 text = to_text(form, name, outcome.state, writes, recent, self._timing)
                 try:
@@ -232,7 +191,7 @@ class DocumentClient:
                 except OutcomeUnknown as error:
                     version, unanswered = None, error
                 if version is not None:
-                    keep(Known(outcome.state, version, writes, recent, self._clock(), True))
+                    keep(Known(outcome.state, version, writes, recent, asked_at, self._clock(), True))
                     yield from self._ring(outcome.signals, until)
                     return outcome.reply
                 attempts[id] = outcome
@@ -279,15 +238,19 @@ class DocumentClient:
         yield from self._prepare(until)
         key = key_of("queue", self._namespace, turnstile.address)
 
-        def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, T]:
+        def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, tuple[T] | None]:
             before = state or QueueState(None)
             moment = self._timing.moment()
             change = QueueChange(before.queue, turnstile, moment, before.last_token, before.tombstones)
             reply = operate(change, may_be_done)
+            if state is None and change.last_token and isinstance(self._timing, StoreClock):
+                # While this write is on its way, others may create the document, get higher tokens, and delete it
+                # after `REST_S`. The write would still succeed. So create an empty document first, without a reply.
+                return Outcome(before, None)
             if not change.changed and not (marks and self._lacks_marks(before)):
-                return Outcome(state, reply)
+                return Outcome(state, (reply,))
             after = QueueState(change.after, change.last_token, change.tombstones)
-            return Outcome(after, reply, change.signals)
+            return Outcome(after, (reply,), change.signals)
 
         def keep(known: Known[QueueState]) -> None:
             self._keep_queue(key, turnstile, known)
@@ -297,20 +260,31 @@ class DocumentClient:
         if reads:
             known = yield from self._read(QUEUE, key, turnstile.address, known, until)
             keep(known)
-        reply = yield from self._change(
-            QUEUE, key, turnstile.address, known, decide, keep, until, is_newest=reads, is_urgent=is_urgent
-        )
+        while True:
+            done = yield from self._change(
+                QUEUE, key, turnstile.address, known, decide, keep, until, is_newest=reads, is_urgent=is_urgent
+            )
+            if done is not None:
+                break
+            if self._clock() >= until:
+                raise Unavailable(f"the store took too long to create the document of {turnstile.address}")
+            known, reads = self._queues.get(key), False
+        (reply,) = done
         if told is not None:
-            state = self._state(key)
-            self.news.add(turnstile, told(reply), None if state is None else state.queue)
+            queue = self._queue(key)
+            self.news.add(turnstile, told(reply), queue)
+            if self._queue(key) is not queue:  # another thread has seen a change before `news` knew of these claims
+                self.news.observe(turnstile, self._queue(key))
         return reply
 
     def _keep_queue(self, key: str, turnstile: Turnstile, known: Known[QueueState]) -> None:
         """Remember the newest state of a lock's queue, and notify this client of changes."""
-        before = self._queues.pop(key, None)
-        if before is not None and before.as_of > known.as_of:  # another thread has seen a newer state
+        before = self._queues.get(key)
+        if before is not None and before.is_newer_than(known):  # another thread has seen that state
             known = before
         self._queues[key] = known
+        with contextlib.suppress(KeyError):  # another thread may have forgotten it already
+            self._queues.move_to_end(key)
         while len(self._queues) > QUEUES_KEPT:
             self._forget_oldest()
         queue = None if known.state is None else known.state.queue
@@ -331,7 +305,7 @@ class DocumentClient:
             return False
         if self.news.is_followed(queue.turnstile):
             return False
-        return not known.is_own or self._clock() - known.as_of > 2 * self._request_s
+        return not known.is_own or self._clock() - known.answered_at > 2 * self._request_s
 
     def _lacks_marks(self, state: QueueState) -> bool:
         entries = () if state.queue is None else state.queue.claims.values()
@@ -362,6 +336,10 @@ class DocumentClient:
         known = self._queues.get(key)
         return None if known is None else known.state
 
+    def _queue(self, key: str) -> ClaimQueue | None:
+        state = self._state(key)
+        return None if state is None else state.queue
+
     def ping(self, until: float) -> Steps[None]:
         """Send a request that changes nothing, to test the connection."""
         yield from self._prepare(until)
@@ -371,8 +349,7 @@ class DocumentClient:
         """Notify this client from now on whenever a client joins or leaves a queue."""
         yield from self._prepare(until)
         yield from self.look(turnstile, until)
-        state = self._state(key_of("queue", self._namespace, turnstile.address))
-        self.news.watch(turnstile, None if state is None else state.queue)
+        self.news.watch(turnstile, self._queue(key_of("queue", self._namespace, turnstile.address)))
 
     def look(self, turnstile: Turnstile, until: float) -> Steps[None]:
         """Read the queue of a lock, and notify this client of changes."""
@@ -382,12 +359,12 @@ class DocumentClient:
 
     def receive(self, turnstile: Turnstile, found: Document) -> None:
         """Process the new state of a lock's queue that the store has reported."""
-        key, as_of = key_of("queue", self._namespace, turnstile.address), self._clock()
+        key, now = key_of("queue", self._namespace, turnstile.address), self._clock()
         before = self._queues.get(key)
         state = None if before is None else before.state
         known = from_text(QUEUE, turnstile.address, found.text, found.version, state, self._timing)
         if before is None or before.version is None or known.writes > before.writes:  # otherwise it is an older state
-            self._keep_queue(key, turnstile, known._replace(as_of=as_of))
+            self._keep_queue(key, turnstile, known._replace(asked_at=now, answered_at=now))
 
     def rest_at(self) -> float:
         """Return the time at which `clear_away` next has a document to delete."""
@@ -401,7 +378,9 @@ class DocumentClient:
         except KeyError:
             return
         known, moment = self._queues.get(key), self._timing.moment()
-        if known is None or known.state is None or known.state.queue is not None or known.state.tombstones:
+        if known is None or known.state is None or known.state.queue is not None:
+            return
+        if any(one.until > moment.now for one in known.state.tombstones.values()):
             return
         # The next token comes from the clock, so the last one has to be older than any clock may show.
         unsure_us = 0.0 if isinstance(self._timing, StoreClock) else REST_WITHOUT_CLOCK_S * 1e6
@@ -416,21 +395,8 @@ class DocumentClient:
         if not self._environment.waits:
             return
         for inbox in dict.fromkeys(inbox for inbox, _ in signals if inbox and inbox != self.inbox):
-            lines = "".join(f"{one.kind} {one.key}\n" for to, one in signals if to == inbox)
-            yield from self._ring_one(bell_of(inbox), lines, until)
-
-    def _ring_one(self, key: str, lines: str, until: float) -> Steps[None]:
-        try:
-            text, version = "", None
-            for _ in range(3):
-                if (
-                    yield from self._ask(until, "write", key, f"{self._environment.new_id()}\n{text}{lines}", version)
-                ) is not None:
-                    return
-                found: Document | None = yield from self._ask(until, "read", key)
-                text, version = ("", None) if found is None else (found.text.partition("\n")[2], found.version)
-        except HoldfastError:
-            pass
+            theirs = [one for to, one in signals if to == inbox]
+            yield from ring(functools.partial(self._ask, until), self._environment.new_id, inbox, theirs)
 
     # -- cells
 

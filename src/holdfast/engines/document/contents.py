@@ -46,10 +46,18 @@ class Known(NamedTuple, Generic[S]):
     version: Any = None
     writes: int = 0
     recent: tuple[str, ...] = ()
-    as_of: float = 0.0
-    """By this client's clock, the document was not older than this."""
+    asked_at: float = 0.0
+    answered_at: float = 0.0
+    """By this client's clock, the document had this content at some time between `asked_at` and `answered_at`."""
     is_own: bool = False
     """Whether this client wrote the document."""
+
+    def is_newer_than(self, other: Known[S]) -> bool:
+        """Return whether the document had this content later than another one."""
+        overlaps = self.asked_at <= other.answered_at and other.asked_at <= self.answered_at
+        if overlaps and self.version is not None and other.version is not None:
+            return self.writes > other.writes  # otherwise the count may have begun anew, after a deletion
+        return self.asked_at > other.asked_at
 
 
 class Format(NamedTuple, Generic[S]):

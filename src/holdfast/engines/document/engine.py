@@ -25,9 +25,10 @@ from ...model import (
 )
 from ..common import cell_change
 from ..common.queue_change import QueueChange
-from .client import DocumentClient, Outcome, Steps
+from .client import DocumentClient, Outcome
 from .contents import CellState
 from .links import AsyncDocumentLink, DocumentLink
+from .steps import Steps
 from .store import DocumentStore
 
 T = TypeVar("T")

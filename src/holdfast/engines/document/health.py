@@ -6,10 +6,10 @@ from typing import Any
 
 from ...errors import HoldfastError, Unavailable
 from ..common.facts import ClockOffset, EngineFacts, NodeFacts, clock_offset, measure, unwrap
-from .client import Call
 from .engine import DocumentEngine
 from .links import call_store
 from .names import LAYOUT_KEY
+from .steps import Call
 
 
 def read_facts(engine: DocumentEngine, timeout_s: float, measure_s: float) -> EngineFacts:

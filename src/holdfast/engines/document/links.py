@@ -18,14 +18,16 @@ from ... import clock
 from ...contract import LISTEN_S, Deliver, Request
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
 from ...messages import get_logger
-from ...model import NEVER_S, Signal, Turnstile
+from ...model import NEVER_S, Turnstile
 from ...thread_queue import ThreadQueue
 from ..common.operations import run, run_async
 from ..common.own_thread import in_own_thread
-from .client import Call, DocumentClient, Environment, Pause, Steps
+from .bells import signals_in
+from .client import DocumentClient, Environment
 from .following import Following
 from .line import Line
 from .names import bell_of, key_of
+from .steps import Call, Pause, Steps
 from .store import Document, DocumentStore
 from .timing import machine_id
 
@@ -216,9 +218,8 @@ class DocumentLink:
         while not self._closed and client is self.client:
             found = call_store(self._store, Call("wait", (key, None)), WAIT_S)
             if isinstance(found, Document):
-                for line in found.text.splitlines()[1:]:
-                    kind, _, claim_id = line.partition(" ")
-                    client.news.hear(Signal(kind, claim_id))
+                for signal in signals_in(found):
+                    client.news.hear(signal)
                 found = call_store(self._store, Call("delete", (key, found.version)), LOOK_S)
             if isinstance(found, Exception) and not self._closed:
                 log.debug("the store did not wake this client: %s", found)
@@ -258,6 +259,8 @@ class AsyncDocumentLink:
             self._link.client.news.line = None  # it would block the event loop
         self._at_once = asyncio.Semaphore(AT_ONCE)
         self._threads = ThreadPoolExecutor(AT_ONCE, "holdfast-document")
+        # Leases are renewed in batches. These have threads of their own, so that they never wait behind other calls.
+        self._batch_threads = ThreadPoolExecutor(AT_ONCE, "holdfast-batches")
 
     @property
     def inbox(self) -> str:
@@ -287,7 +290,8 @@ class AsyncDocumentLink:
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         if not self._is_async:
-            return await self._in_thread(self._link.call_many, requests, timeout_s)
+            loop = asyncio.get_running_loop()
+            return await loop.run_in_executor(self._batch_threads, self._link.call_many, requests, timeout_s)
 
         async def send(request: Request[T]) -> T | Exception:
             async with self._at_once:
@@ -310,6 +314,7 @@ class AsyncDocumentLink:
     async def close(self) -> None:
         await self._in_thread(self._link.close)
         self._threads.shutdown(wait=False)
+        self._batch_threads.shutdown(wait=False)
 
     def abandon(self) -> None:
         self._link.abandon()
