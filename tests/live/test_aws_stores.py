@@ -11,7 +11,7 @@ import pytest
 from waiting import hand_over
 
 import holdfast
-from holdfast.errors import Misuse, Unsupported
+from holdfast.errors import Misuse, OutcomeUnknown, Unsupported
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.dynamodb import DynamoServer
 from holdfast.lab.servers.s3 import S3Server
@@ -133,6 +133,46 @@ def test_a_store_that_ignores_a_condition_is_refused(minio_session: S3Server, ig
     session.events.register("before-sign.s3.PutObject", ignore)
     store = s3.S3Store(session, minio_session.bucket, ignored, region="us-east-1", endpoint=minio_session.endpoint)
     with holdfast.connect(store) as hf, pytest.raises(Unsupported, match="ignores the condition"):
+        hf.lock("x").acquire()
+
+
+def test_a_write_is_not_called_undone_if_only_its_second_attempt_was_refused(minio_session: S3Server) -> None:
+    from botocore.exceptions import ConnectionClosedError, EndpointConnectionError
+
+    session, errors = boto3.Session(), [ConnectionClosedError, EndpointConnectionError]
+
+    def die(request: Any, **_: Any) -> None:
+        raise errors.pop(0)(endpoint_url=request.url)
+
+    session.events.register("before-send.s3.PutObject", die)
+    store = s3.S3Store(session, minio_session.bucket, "died", endpoint=minio_session.endpoint, addressing="path")
+    with pytest.raises(OutcomeUnknown):
+        store.write("key", "text", None, 30)
+    assert errors == []
+
+
+def test_a_bucket_with_object_lock_keeps_locks(minio_session: S3Server) -> None:
+    client = boto3.Session().client("s3", endpoint_url=minio_session.endpoint)
+    client.create_bucket(Bucket="retained", ObjectLockEnabledForBucket=True)
+    rule = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}}
+    client.put_object_lock_configuration(Bucket="retained", ObjectLockConfiguration=rule)
+    client.close()
+    session, checksums = boto3.Session(), list[bool]()
+    # MinIO does without a checksum there, and AWS does not.
+    session.events.register(
+        "before-send.s3.PutObject", lambda request, **_: checksums.append("Content-MD5" in request.headers)
+    )
+    store = s3.S3Store(session, "retained", endpoint=minio_session.endpoint, addressing="path")
+    with holdfast.connect(store) as hf, hf.lock("x") as lease:
+        assert lease.is_held
+    assert set(checksums) == {True}
+
+
+def test_a_store_without_conditional_writes_is_refused(minio_session: S3Server) -> None:
+    session = boto3.Session()
+    refuse(session, "s3", "PutObject", 501, "NotImplemented", 1)
+    store = s3.S3Store(session, minio_session.bucket, "plain", endpoint=minio_session.endpoint, addressing="path")
+    with holdfast.connect(store) as hf, pytest.raises(Unsupported, match="no conditional writes"):
         hf.lock("x").acquire()
 
 

@@ -39,6 +39,24 @@ def test_leases_do_not_depend_on_the_time_zone_of_a_session(admin: Any, mysql_ur
         admin("SET GLOBAL time_zone = '+00:00'")
 
 
+def test_a_connection_of_the_user_gives_its_settings_and_not_its_transaction(mysql_session: MySqlServer) -> None:
+    pymysql = pytest.importorskip("pymysql")
+    from holdfast.engines.document.stores.mysql import MySqlStore
+
+    server = {"host": "127.0.0.1", "port": mysql_session.port, "user": "root"}
+    with pymysql.connect(**server, database=mysql_session.database) as connection:
+        connection.begin()
+        with holdfast.connect(MySqlStore(connection, "own")) as hf, hf.lock("x"):
+            connection.rollback()
+            with holdfast.connect(f"{mysql_session.url}?table=own") as other:
+                assert other.lock("x").try_acquire() is None
+        assert connection.open
+    with pytest.raises(Misuse, match="names no database"):
+        MySqlStore(pymysql.connect(**server, defer_connect=True))
+    with pytest.raises(Misuse, match="a URL or a connection of PyMySQL"):
+        MySqlStore(object())
+
+
 def test_many_who_create_the_same_lock_at_once_see_no_deadlock_and_no_duplicate(mysql_url: str) -> None:
     clients = [holdfast.connect(mysql_url) for _ in range(8)]
     start, inside, errors = threading.Barrier(8), list[int](), list[BaseException]()

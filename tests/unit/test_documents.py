@@ -55,6 +55,10 @@ class FaultyStore(MemoryStore):
         match self._next("write", key):
             case "throttle":
                 raise Throttled(pause_s=0.001)
+            case "drop":  # the request, which may still arrive
+                raise TimeoutError("timed out")
+            case "refuse":
+                raise Unavailable("connection refused")
             case "lose":  # the reply
                 super().write(key, text, version, timeout_s)
                 raise TimeoutError("timed out")
@@ -148,6 +152,16 @@ def test_a_release_that_may_be_overwritten_is_unknown_and_not_a_lost_lease(monke
 
     store.orders["write"] = ["resend"]
     monkeypatch.setattr(store, "read", crowd)
+    with pytest.raises(OutcomeUnknown):
+        one.leave("a")
+
+
+@pytest.mark.parametrize("orders", [{"write": ["drop", "refuse"]}, {"write": ["resend"], "read": ["fail"]}])
+def test_a_write_that_may_have_been_executed_is_never_called_undone(orders: dict[str, list[str]]) -> None:
+    store = FaultyStore()
+    one = Machine(store)
+    one.enter("a")
+    store.orders = orders
     with pytest.raises(OutcomeUnknown):
         one.leave("a")
 

@@ -190,6 +190,10 @@ class DocumentClient:
                     version = yield from self._write(key, text, known.version, until)
                 except OutcomeUnknown as error:
                     version, unanswered = None, error
+                except Unavailable as error:
+                    if unanswered is not None or may_be_done:  # an earlier attempt may have been executed
+                        raise OutcomeUnknown(*error.args) from error
+                    raise
                 if version is not None:
                     keep(Known(outcome.state, version, writes, recent, asked_at, self._clock(), True))
                     yield from self._ring(outcome.signals, until)
@@ -205,8 +209,8 @@ class DocumentClient:
             try:
                 known, is_newest = (yield from self._read(form, key, name, known, until)), True
             except Unavailable as error:
-                if unanswered is not None:
-                    raise unanswered from error
+                if attempts:  # even a write that was refused may have been executed, if it was sent twice
+                    raise unanswered or OutcomeUnknown(*error.args) from error
                 raise
             keep(known)
             for id in known.recent:
@@ -217,7 +221,8 @@ class DocumentClient:
                 # The ids of the last writes are known. If there were more since the attempt, it may be among them.
                 may_be_done |= not before.writes < known.writes <= before.writes + RECENT
             if self._clock() >= until:
-                raise unanswered or Unavailable(f"{name} is written by too many clients at the same time")
+                why = f"{name} could not be changed in time: the store is slow, or many clients write to it at once"
+                raise unanswered or (OutcomeUnknown if may_be_done else Unavailable)(why)
 
     # -- queues
 

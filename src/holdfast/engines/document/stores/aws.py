@@ -31,6 +31,9 @@ CONNECTIONS = 16
 ATTEMPTS = 3
 """How often a request is sent at most if the server closes the connection without a reply."""
 
+READS = ("get_item", "query", "get_object", "list_objects_v2")
+"""The requests that change nothing."""
+
 CONDITION_FAILED = ("ConditionalCheckFailedException", "PreconditionFailed", "412", "304")
 """The codes for a condition that does not hold. Older releases of MinIO answer 304."""
 
@@ -64,7 +67,7 @@ class AwsClients:
         """Send a request, and return the reply.
 
         Servers close connections that were idle for some time. A request that meets such a connection is sent again. If
-        its condition fails then, the first one may have been executed, so its error is raised.
+        that fails too, the first one may have been executed, so its error is raised.
         """
         client = self.get(timeout_s)
         broken: Exception | None = None
@@ -73,13 +76,12 @@ class AwsClients:
                 return getattr(client, method)(**arguments)
             except ConnectionClosedError as error:
                 broken = error
-            except ClientError as error:
-                if code_of(error) in CONDITION_FAILED:
-                    if "endpoint" in self._settings:
-                        client.close()  # MinIO is about to close the connection, and does not say so
-                    if broken is not None:
-                        break
-                raise
+            except ERRORS as error:
+                if code_of(error) in CONDITION_FAILED and "endpoint" in self._settings:
+                    client.close()  # MinIO is about to close the connection, and does not say so
+                if broken is None or method in READS:
+                    raise
+                break
         assert broken is not None
         raise broken
 

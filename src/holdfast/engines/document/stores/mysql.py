@@ -58,21 +58,26 @@ _TABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
 class MySqlStore(DocumentStore):
     """The documents in one table of a MySQL or MariaDB database, by default ``holdfast``.
 
-    ``url`` is like ``mysql://user:password@host:3306/database?table=holdfast``.
+    ``target`` is a URL like ``mysql://user:password@host:3306/database?table=holdfast``, or a connection of PyMySQL.
+    Only the settings of a connection are used: holdfast opens its own, which take no part in your transactions.
     """
 
     name = "mysql"
     is_reentrant = True
     most_bytes = 8 << 20  # the server's default for max_allowed_packet is 16 MiB or more
 
-    def __init__(self, url: str) -> None:
-        self._settings, self.table = _parse(url)
-        socket, has_tls = self._settings.get("unix_socket"), "ssl_ca" in self._settings
+    def __init__(self, target: Any, table: str = "holdfast") -> None:
+        self._settings, self.table = _parse(target, table) if isinstance(target, str) else (_settings_of(target), table)
+        if not _TABLE.fullmatch(self.table):
+            raise Misuse(f"table= must be a plain name (at most 64 letters, digits and _), not {shown(self.table)}")
+        socket, context = self._settings.get("unix_socket"), self._settings.get("ssl")
+        has_tls = "ssl_ca" in self._settings or context is not None
+        is_checked = has_tls and (context is None or context.check_hostname)
         self._where = str(socket or f"{self._settings['host']}:{self._settings['port']}")
         self._identity = f"mysql:{self._where}/{self._settings['database']}/{self.table}"
         if socket is None:
             has_login = "password" in self._settings or "ssl_cert" in self._settings
-            self.access = ServerAccess((self._settings["host"],), has_login, has_tls, has_tls)
+            self.access = ServerAccess((self._settings["host"],), has_login, has_tls, is_checked)
         self._pool = self._new_pool()
 
     def _new_pool(self) -> ConnectionPool[_Connection]:
@@ -282,16 +287,29 @@ def _lock_name(claim_id: str) -> str:
     return "holdfast:" + (claim_id if len(claim_id) <= 48 else hashlib.blake2b(claim_id.encode()).hexdigest()[:48])
 
 
-def _parse(url: str) -> tuple[dict[str, Any], str]:
+def _settings_of(connection: Any) -> dict[str, Any]:
+    """Return the settings with which PyMySQL opens another connection like the given one."""
+    if not any(kind.__module__ == "pymysql.connections" for kind in type(connection).__mro__):
+        raise Misuse(f"MySqlStore takes a URL or a connection of PyMySQL, not {shown(type(connection).__name__)}")
+    database: str | bytes | None = connection.db
+    if not database:
+        raise Misuse("this connection of PyMySQL names no database: open it with database=…")
+    # Newer releases of PyMySQL have a context for TLS even if the user asked for none.
+    wants_tls = getattr(connection, "_ssl_required", connection.ssl)
+    settings = {name: getattr(connection, name) for name in ("host", "port", "user", "password", "unix_socket")}
+    settings["database"] = database.decode(connection.encoding) if isinstance(database, bytes) else database
+    settings["ssl"] = connection.ctx if wants_tls else None
+    return {name: value for name, value in settings.items() if value}
+
+
+def _parse(url: str, table: str) -> tuple[dict[str, Any], str]:
     """Parse a ``mysql://`` URL into the settings for PyMySQL and the name of the table."""
     _, _, rest = url.partition("://")
     address, _, query = rest.partition("?")
     options = parse_options(query)
     if unknown := sorted(set(options) - set(OPTIONS)):
         raise Misuse(f"a mysql:// URL has no option {shown(unknown[0])}; known: {', '.join(OPTIONS)}")
-    table = options.pop("table", "holdfast")
-    if not _TABLE.fullmatch(table):
-        raise Misuse(f"table= must be a plain name (at most 64 letters, digits and _), not {shown(table)}")
+    table = options.pop("table", table)
     parts = urlsplit(f"//{address}")
     _, _, server = parts.netloc.rpartition("@")
     host, port = _host_and_port(server)

@@ -6,11 +6,13 @@ leaves an empty object, which counts as none.
 
 from __future__ import annotations
 
+import base64
+import hashlib
 import re
 from collections.abc import Sequence
 from typing import Any
 
-from ....errors import HoldfastError, Misuse, shown
+from ....errors import Misuse, Unsupported, shown
 from ...common.facts import ServerAccess
 from ..store import Document, DocumentStore, Throttled
 from . import aws
@@ -102,8 +104,18 @@ class S3Store(DocumentStore):
             version = self._empty.pop(key, None)
         condition = {"IfNoneMatch": "*"} if version is None else {"IfMatch": version}
         body = text.encode()
+        # A bucket with Object Lock refuses objects without a checksum, and this is the one that all stores know.
+        checksum = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
         try:
-            found = self._call("put_object", timeout_s, writes=True, Key=self._prefix + key, Body=body, **condition)
+            found = self._call(
+                "put_object",
+                timeout_s,
+                writes=True,
+                Key=self._prefix + key,
+                Body=body,
+                ContentMD5=checksum,
+                **condition,
+            )
         except (_ConditionFailedError, _NoObjectError):
             return None
         return found["ETag"]
@@ -135,7 +147,7 @@ class S3Store(DocumentStore):
             if code == "NoSuchBucket":
                 raise Misuse(f"{self._where} has no bucket {self.bucket}: create it first") from None
             if code == "NotImplemented":
-                raise HoldfastError(f"{self._where} knows no conditional writes, so it cannot keep locks") from None
+                raise Unsupported(f"{self._where} knows no conditional writes, so it cannot keep locks") from None
             raise aws.converted(error, self._where, RIGHTS, writes) from error
 
     def abandon(self) -> None:
