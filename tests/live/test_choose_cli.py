@@ -58,7 +58,7 @@ def test_a_lock_by_flags_comes_with_its_code_its_reasons_and_its_runner_up(on: C
         "How to take the lock:\n  wait in the queue each time: ",
         "not by polling",
         "Other locks on this engine, with 8 processes",
-        "--survive restart,node --running etcd",
+        "--survive restart,node --sites one --site-loss stop --running etcd",
         "Figures: python -m bench.choosing",
     ):
         assert told in done.out
@@ -140,10 +140,12 @@ def at_a_terminal(on: Commands, answers: str, *arguments: str) -> tuple[int, str
 
 
 def test_at_a_terminal_it_asks_and_asks_again_what_is_no_answer(on: Commands) -> None:
-    answers = "one\nwast\nwaste\n" + "\n" * 7
+    answers = "one\nwast\nwaste\n" + "\n" * len(QUESTIONS)  # Enter takes the default
     code, out, shown = at_a_terminal(on, answers, "choose", "lock")
     assert code == 0
     assert "Where do the programs run that use the lock?" in shown
+    assert "In how many data centres" in shown
+    assert "If a whole data centre is lost" in shown
     assert "'wast' is not one of waste, cell, token, unguarded" in shown
     assert out.lstrip(" ").startswith("SQLite file; ")  # old releases of click print the space after a prompt here
     assert "--machines one --double waste --survive nothing" in out

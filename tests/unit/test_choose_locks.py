@@ -272,3 +272,23 @@ def test_all_combinations_of_what_matters_most_have_an_answer_or_a_reason() -> N
     for machines, double, survive in itertools.product(("one", "many"), ("waste", "cell", "token"), subsets):
         best = advise(answered(machines, double, survive=survive), RELEASE).choice.best
         assert best is not None, (machines, double, survive)
+
+
+@pytest.mark.parametrize("sites", ["one", "two"])
+def test_without_a_third_site_nothing_goes_on_by_itself_and_the_ways_out_are_named(sites: str) -> None:
+    advice = advise(answered("many", "token", sites=sites, site_loss="continue"), RELEASE)
+    assert advice.choice.best is None
+    third, others = advice.warnings
+    assert "--sites three" in third
+    assert "synchronous standby" in others
+    assert "its own engine" in others
+
+
+@pytest.mark.parametrize(
+    ("sites", "site_loss", "said"), [("two", "stop", "really is off"), ("three", "continue", "no data centre has a")]
+)
+def test_advice_for_several_sites_says_what_to_do_about_them(sites: str, site_loss: str, said: str) -> None:
+    advice = advise(answered("many", "token", sites=sites, site_loss=site_loss, survive=frozenset({"node"})), RELEASE)
+    assert advice.choice.best is not None
+    assert advice.choice.best.deployment.key == "postgres-standby"
+    assert said in advice.warnings[-1]

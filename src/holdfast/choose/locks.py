@@ -165,10 +165,39 @@ def advise(answers: LockAnswers, measured: MeasuredLocks) -> LockAdvice:
     choice = choose(candidates(answers, measured), rules(answers), criteria(answers))
     best = choice.best
     if best is None:
-        return LockAdvice(answers, measured, choice, None, None, ())
+        return LockAdvice(answers, measured, choice, None, None, tuple(_site_warnings(answers, None)))
     mode = choose_mode(answers, best.pair_s, best.turns_per_s, measured.of(best.deployment.key))
     ttl_s = best.deployment.ttl_for(answers.takeover_s)
-    return LockAdvice(answers, measured, choice, mode, ttl_s, tuple(_warnings(answers, best.deployment, mode.best)))
+    warnings = (*_warnings(answers, best.deployment, mode.best), *_site_warnings(answers, best.deployment))
+    return LockAdvice(answers, measured, choice, mode, ttl_s, warnings)
+
+
+def _site_warnings(answers: LockAnswers, best: Deployment | None) -> list[str]:
+    """Return what to do about the loss of a data centre. ``best`` is None if no deployment is suitable."""
+    found: list[str] = []
+    if answers.site_loss == "continue" and answers.sites != "three":
+        found.append(
+            "locks only go on by themselves with servers at three sites; one small server at another provider is "
+            "enough for the third (--sites three)"
+        )
+        found.append(
+            "with two data centres, a person can promote a synchronous standby (--sites two --site-loss stop "
+            "--survive node), or each data centre can have its own engine for its own data"
+        )
+    if best is None or not best.servers:
+        return found
+    if answers.site_loss == "continue":
+        found.append(
+            "spread the servers so that no data centre has a majority of them. Put a primary, its copy and the tool "
+            "that promotes the copy in different data centres"
+        )
+    elif answers.sites == "two":
+        found.append(
+            "if the data centre with the primary or with most of the servers is lost, locks stop. Make sure that it "
+            "really is off before you start the engine in the other one; only a synchronous standby there is sure "
+            "to have all locks and cells"
+        )
+    return found
 
 
 def _warnings(answers: LockAnswers, best: Deployment, mode: ModeOnDeployment | None) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from typing import Any
 
 import click
@@ -30,15 +31,14 @@ def show(advice: LockAdvice) -> None:
     choice = advice.choice
     if choice.best is None or advice.mode is None or advice.mode.best is None:
         show_nothing_left(choice, title)
+        show_notes(advice.warnings)
         return
     best, mode = choice.best.deployment, advice.mode.best.mode
     show_text(f"{best.title}; {mode.title}\n")
     for line in code(best, mode, advice).splitlines():
         click.echo(f"  {line}")
     show_reasons(choice, criteria(advice.answers), title)
-    for line in [best.note, *advice.warnings]:
-        if line:
-            show_text(f"Note: {line}")
+    show_notes([best.note, *advice.warnings])
     click.echo()
     show_table(side_by_side(advice))
     show_text("\n".join(f"  {fault}: {meaning}" for fault, meaning in FAULTS.items()))
@@ -47,6 +47,12 @@ def show(advice: LockAdvice) -> None:
     show_others(best)
     show_answers(as_flags(QUESTIONS, advice.answers))
     show_sources(advice)
+
+
+def show_notes(notes: Iterable[str]) -> None:
+    """Print what the user has to keep in mind, leaving out empty notes."""
+    for note in filter(None, notes):
+        show_text(f"Note: {note}")
 
 
 def code(best: Deployment, mode: LockingMode, advice: LockAdvice) -> str:
