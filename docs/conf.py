@@ -24,7 +24,7 @@ PARTS = {
     "Start": ["docs/tutorial", "docs/choosing", "docs/index", "README.*"],
     "Tasks": [],  # what no other part has
     "Operations": [
-        *("docs/connecting", "docs/limits", "docs/redis", "docs/postgres", "docs/etcd-zookeeper", "docs/sqlite"),
+        *("docs/connecting", "docs/redis", "docs/postgres", "docs/etcd-zookeeper", "docs/sqlite"),
         *("docs/stores", "docs/doctor", "docs/least-privilege", "docs/observing", "docs/store-servers"),
     ],
     "Code": ["docs/integrations/*", "docs/errors", "docs/testing", "docs/migrating"],

@@ -105,10 +105,10 @@ def test_other_locks_on_each_engine_are_in_the_tables() -> None:
         assert len(table.rows) > 3
 
 
-def test_the_page_of_choosing_has_the_tables_of_this_data() -> None:
+def test_the_page_of_choosing_has_the_table_of_this_data() -> None:
     page = choosing_page.PAGE.read_text()
-    assert page == choosing_page.written(page), "python -m tools.choosing_page writes them anew"
-    assert all(f"<!-- table: {name} -->" in page for name in choosing_page.TABLES)
+    assert page == choosing_page.written(page), "python -m tools.choosing_page writes it anew"
+    assert choosing_page.table() in page
 
 
 def test_the_wheel_has_the_data() -> None:

@@ -1,4 +1,4 @@
-"""Input beyond a limit raises a typed error that names the limit, and docs/limits.md lists all limits."""
+"""Input beyond a limit raises a typed error that names the limit, and docs/errors.md lists all limits."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from holdfast.placement import anchor, maglev, multiprobe, nodes_file, ring
 from holdfast.store.data import map as store_map
 from holdfast.store.data import validation
 
-PAGE = Path(__file__).parents[2] / "docs" / "limits.md"
+PAGE = Path(__file__).parents[2] / "docs" / "errors.md"
 MEMORY = 768 << 20
 
 HUGE = "10**100_000"
@@ -142,7 +142,7 @@ LIMITS = {
     "etcd": [etcd.MAX_VALUE_BYTES, etcd.MAX_PUT_BYTES],
     "zookeeper": [zookeeper.MAX_VALUE_BYTES, zookeeper.MAX_PUT_BYTES],
     "key": [validation.MOST_KEY_BYTES],
-    "value |": [validation.MOST_VALUE_BYTES],
+    "value in a store": [validation.MOST_VALUE_BYTES],
     "partitions of a store": [store_map.MOST_PARTITIONS],
     "nodes file": [nodes_file.MAX_BYTES, nodes_file.MAX_NODES],
     "points of one": [ring.MAX_POINTS],
