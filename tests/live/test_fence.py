@@ -36,6 +36,7 @@ import holdfast
 from holdfast import fence
 from holdfast.errors import Misuse, StaleToken
 from holdfast.integrations import sqlalchemy as ours
+from holdfast.lab.servers.mysql import MySqlServer
 from holdfast.lab.servers.postgres import PostgresServer
 
 # -- SQL by hand
@@ -173,6 +174,27 @@ class Invoice(ours.Fenced, Base):
 def engine(database: str) -> Iterator[Engine]:
     engine = create_engine(database.replace("postgresql", "postgresql+psycopg"))
     yield engine
+    engine.dispose()
+
+
+def test_on_mysql_a_write_is_refused_though_its_snapshot_is_older_than_the_newer_holder(
+    mysql_session: MySqlServer,
+) -> None:
+    pytest.importorskip("pymysql")
+    engine = create_engine(mysql_session.url.replace("mysql", "mysql+pymysql", 1))
+    Base.metadata.create_all(engine)
+    with Session(engine) as late, Session(engine) as new:
+        new.add(Invoice(id=1))
+        new.commit()
+        invoice = late.get_one(Invoice, 1)
+        ours.execute_fenced(new, update(Invoice).values(paid=1), 7)
+        new.commit()
+        with pytest.raises(StaleToken, match="token 6 is older than 7"):
+            ours.execute_fenced(late, update(Invoice).values(paid=2), 6)
+        invoice.paid, invoice.fence = 3, 6
+        with pytest.raises(StaleToken, match="token 6 is older than 7"):
+            late.commit()
+    Base.metadata.drop_all(engine)
     engine.dispose()
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sqlalchemy import Engine, ForeignKey, create_engine, delete, insert, select, update
+from sqlalchemy import Engine, ForeignKey, create_engine, delete, insert, select, text, update
 from sqlalchemy.dialects import sqlite
-from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
+from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session, async_sessionmaker, create_async_engine
 from sqlalchemy.orm import (
     DeclarativeBase,
     Mapped,
@@ -59,6 +59,17 @@ class Visit(Fenced, Base):
     __tablename__ = "visits"
     id: Mapped[int] = mapped_column(primary_key=True)
     shop_id: Mapped[int | None] = mapped_column(ForeignKey("shops.id"))
+    changes: Mapped[int] = mapped_column(default=0, onupdate=text("changes + 1"))
+
+
+class Document(Base):
+    __tablename__ = "documents"
+    id: Mapped[int] = mapped_column(primary_key=True)
+
+
+class Contract(Fenced, Document):
+    __tablename__ = "contracts"
+    id: Mapped[int] = mapped_column(ForeignKey("documents.id"), primary_key=True)
 
 
 class Parcel(Fenced, Base):
@@ -102,6 +113,13 @@ UNCHECKED: dict[str, Callable[[Session], Any]] = {
     "bulk_update_mappings": lambda session: session.bulk_update_mappings(Invoice, [{"id": 1, "paid": 0}]),  # type: ignore[arg-type]
     "bulk_save_objects": lambda session: session.bulk_save_objects(iter([session.get_one(Invoice, 1)])),
     "upsert": lambda session: session.execute(UPSERT.on_conflict_do_update(set_={"paid": 0})),
+    "upsert in a select": lambda session: session.scalars(
+        select(Invoice).from_statement(UPSERT.on_conflict_do_update(set_={"paid": 0}).returning(Invoice))
+    ),
+    "update in a CTE": lambda session: session.execute(select(PAID.returning(Invoice.id).cte())),
+    "delete in an added CTE": lambda session: session.execute(insert(Shop).add_cte(delete(Invoice).cte())),
+    "update of several tables": lambda session: session.execute(update(Shop).values({Invoice.paid: 0})),
+    "delete by a base class": lambda session: session.execute(delete(Document)),
     "replace": lambda session: session.execute(insert(Invoice).prefix_with("OR REPLACE").values(id=1, paid=0)),
 }
 
@@ -156,6 +174,10 @@ def test_a_session_of_asyncio_is_checked_as_well(engine: Engine) -> None:
         async with asynchronous.connect() as connection:
             with pytest.raises(StaleToken, match="token 6 is older than 8"):
                 await execute_fenced(connection, delete(Invoice), 6)
+        scoped = async_scoped_session(async_sessionmaker(asynchronous), asyncio.current_task)
+        with pytest.raises(StaleToken, match="token 6 is older than 8"):
+            await execute_fenced(scoped, delete(Invoice), 6)
+        await scoped.remove()
         await asynchronous.dispose()
 
     asyncio.run(use())
@@ -205,6 +227,56 @@ def test_merged_objects_and_cascades_are_checked(engine: Engine, write: Callable
             session.commit()
         session.rollback()
     assert stored(engine) == [(1, 9), (1, 9)]
+
+
+@pytest.mark.parametrize("orphan", [True, False])
+def test_a_new_object_in_the_place_of_a_deleted_one_is_checked(engine: Engine, orphan: bool) -> None:
+    def replace(token: int) -> None:
+        with Session(engine) as session, session.begin():
+            new = Invoice(id=1, paid=0, fence=token)
+            if orphan:
+                session.get_one(Shop, 1).invoices = [new]
+            else:
+                session.delete(session.get_one(Invoice, 1))
+                session.add(new)
+
+    with pytest.raises(StaleToken, match="token 6 is older than 7"):
+        replace(6)
+    replace(8)
+    assert stored(engine)[0] == (0, 8)
+
+
+def test_a_checked_statement_cannot_lower_the_fence(engine: Engine) -> None:
+    table = Base.metadata.tables["invoices"]
+    statements = (
+        update(table).values({table.c.fence: 2}),
+        update(table).values(fence=2),
+        update(Invoice).values(fence=2),
+    )
+    for token, statement in enumerate(statements, 8):
+        with Session(engine) as session, session.begin():
+            execute_fenced(session, statement, token)
+        assert stored(engine) == [(100, token)] * 2
+
+
+def test_a_session_with_a_database_for_each_class_is_checked(engine: Engine) -> None:
+    with Session(binds={Base: engine}) as session, pytest.raises(StaleToken):
+        execute_fenced(session, update(Invoice).values(paid=0), 6)
+
+
+def test_the_check_does_not_count_as_a_change_of_the_row(engine: Engine) -> None:
+    with Session(engine) as session:
+        visit = session.get_one(Visit, 1)
+        visit.fence = 8
+        session.commit()
+        assert visit.changes == 1
+
+
+def test_a_fence_that_is_no_token_is_refused(engine: Engine) -> None:
+    with Session(engine) as session:
+        session.get_one(Invoice, 1).fence = None  # type: ignore[assignment]
+        with pytest.raises(Misuse, match=r"must be the token of your lease \(lease.token\), not None"):
+            session.commit()
 
 
 def test_an_object_is_checked_by_the_key_that_it_had(engine: Engine) -> None:

@@ -8,11 +8,11 @@ import sys
 from typing import TYPE_CHECKING, Any, cast
 
 import sqlalchemy
-from sqlalchemy import BigInteger, ColumnElement, Connection, Table, event, select, update
+from sqlalchemy import BigInteger, ColumnElement, Connection, Select, Table, event, select, update
 from sqlalchemy.orm import InstanceState, Mapped, Mapper, RelationshipDirection, Session, mapped_column, object_session
 from sqlalchemy.orm.attributes import flag_modified
 
-from ...errors import Misuse, StaleToken
+from ...errors import Misuse, StaleToken, shown
 
 
 class Fenced:
@@ -21,7 +21,7 @@ class Fenced:
     It adds the column ``fence``: the token of the lease under which a row was written last. Set ``fence`` to the token
     of your lease whenever you change a row. The flush raises `StaleToken` if the row was written under a newer token.
     If you forget to set ``fence``, the flush raises `StaleToken` only if the row was written under a newer token after
-    you had read it.
+    you had read it. A session reads its objects again after each commit, so set ``fence`` in each transaction.
 
     ORM statements and bulk methods that would change rows without this check raise `Misuse`. Use `execute_fenced`.
     """
@@ -53,30 +53,58 @@ def _check_update(mapper: Mapper[Any], connection: Connection, row: Fenced) -> N
     session = object_session(row)
     # SQLAlchemy also calls this for objects that turn out to have no changes.
     if session is not None and session.is_modified(row, include_collections=False):
-        _check(mapper, connection, row)
+        _check_object(mapper, connection, row)
+
+
+@event.listens_for(Fenced, "before_insert", propagate=True)
+def _check_replacement(mapper: Mapper[Any], connection: Connection, row: Fenced) -> None:
+    """Check a new object that has the key of one that the same flush deletes.
+
+    SQLAlchemy writes both by one UPDATE, and calls neither ``before_update`` nor ``before_delete``.
+    """
+    session, key = object_session(row), mapper.identity_key_from_instance(row)
+    old = None if session is None else session.identity_map.get(key)
+    if old is None:
+        return
+    if getattr(row, "fence", None) is None:
+        _check_object(mapper, connection, old)
+    else:
+        _check_row(mapper, connection, key[1], row.fence)
 
 
 @event.listens_for(Fenced, "before_delete", propagate=True)
-def _check(mapper: Mapper[Any], connection: Connection, row: Fenced) -> None:
-    """Raise `StaleToken` if a row was written under a newer token.
-
-    Otherwise lock the row until the transaction ends.
-    """
+def _check_object(mapper: Mapper[Any], connection: Connection, row: Fenced) -> None:
     state = cast("InstanceState[Any]", sqlalchemy.inspect(row))
-    key, name = state.identity or (), mapper.class_.__name__
+    key = state.identity or ()
     if "fence" in state.unloaded - state.expired_attributes:
         raise Misuse(
-            f"{name} {key} was read without its column fence: set fence to the token of your lease, or load it, too"
+            f"{mapper.class_.__name__} {key} was read without its column fence: set fence to the token of your lease, "
+            "or load it, too"
         )
+    _check_row(mapper, connection, key, row.fence)
+
+
+def _check_row(mapper: Mapper[Any], connection: Connection, key: tuple[Any, ...], token: object) -> None:
+    """Raise `StaleToken` if a row was written under a newer token. Otherwise lock it until the transaction ends."""
+    name = f"{mapper.class_.__name__} {key}"
+    if not isinstance(token, (int, ColumnElement)):
+        raise Misuse(f"the fence of {name} must be the token of your lease (lease.token), not {shown(token)}")
     fence = mapper.columns["fence"]
     table = fence.table
     assert isinstance(table, Table)
     where = [column == value for column, value in zip(_key_columns(mapper, table), key, strict=True)]
-    if connection.execute(update(table).where(*where, fence <= row.fence).values({fence: row.fence})).rowcount:
+    # Otherwise a column with `onupdate`, such as a counter of changes, would change twice in one flush.
+    unchanged = {column: column for column in table.c if column.onupdate is not None}
+    if connection.execute(update(table).where(*where, fence <= token).values({**unchanged, fence: token})).rowcount:
         return
-    newest = connection.execute(select(fence).where(*where)).scalar()
+    newest = connection.execute(latest(select(fence).where(*where))).scalar()
     if newest is not None:  # otherwise the row is gone, which SQLAlchemy reports
-        raise StaleToken(f"token {row.fence} is older than {newest}, under which {name} {key} was written")
+        raise StaleToken(f"token {token} is older than {newest}, under which {name} was written")
+
+
+def latest(query: Select[Any]) -> Select[Any]:
+    """Return a query that reads the rows that an UPDATE sees. On MySQL, a plain SELECT reads an earlier snapshot."""
+    return query.suffix_with("FOR UPDATE", dialect="mysql").suffix_with("FOR UPDATE", dialect="mariadb")
 
 
 @event.listens_for(Session, "before_flush")

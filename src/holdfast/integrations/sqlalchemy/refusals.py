@@ -1,0 +1,89 @@
+"""The refusal of statements and bulk methods of the ORM that would change `Fenced` rows without a check."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, cast
+
+import sqlalchemy
+from sqlalchemy import Delete, Insert, Update, event
+from sqlalchemy.orm import InstanceState, Mapper, ORMExecuteState, Session
+from sqlalchemy.sql import visitors
+
+from ...errors import Misuse
+from .rows import Fenced
+
+CHECKED = "holdfast_checked"
+"""The execution option of statements that `execute_fenced` sends."""
+
+
+def _refuse(what: str, mapper: Mapper[Any]) -> None:
+    """Raise `Misuse` if the mapper's class is `Fenced`, or a subclass, whose rows are in the same table."""
+    if any(issubclass(one.class_, Fenced) for one in mapper.self_and_descendants):
+        name = mapper.class_.__name__
+        raise Misuse(
+            f"{what} would change rows of {name} without a check of their fences: use execute_fenced(session, "
+            f"update(…), lease), or change the objects and flush the session. For maintenance without a lease, use "
+            f"{name}.__table__ in the statement"
+        )
+
+
+@event.listens_for(Session, "do_orm_execute")
+def _refuse_statements(state: ORMExecuteState) -> None:
+    """Refuse a statement that changes `Fenced` rows, also by a part of it: a CTE, or one in ``from_statement``."""
+    if state.execution_options.get(CHECKED):
+        return
+    for part in visitors.iterate(cast(Any, state.statement)):
+        if isinstance(part, (Update, Delete)):
+            for mapper in _changed_by(part):
+                _refuse("this statement", mapper)
+        elif isinstance(part, Insert) and _replaces_rows(part):
+            for mapper in _changed_by(part):
+                _refuse("this INSERT, unless it has on_conflict_do_nothing(),", mapper)
+
+
+def _changed_by(statement: Any) -> Iterator[Mapper[Any]]:
+    """Yield the mappers of the classes that a statement writes. On MySQL, an UPDATE can set columns of several."""
+    # SQLAlchemy has no public way to ask for the columns that a statement sets.
+    for target in (statement.table, *(getattr(statement, "_values", None) or ())):
+        entity = getattr(target, "_annotations", {}).get("parententity")
+        if entity is not None:
+            yield entity.mapper
+
+
+def _replaces_rows(statement: Any) -> bool:
+    """Return whether an INSERT also changes rows that exist: ON CONFLICT DO UPDATE and its like."""
+    # SQLAlchemy has no public way to ask for these parts of a statement.
+    on_conflict = getattr(statement, "_post_values_clause", None)
+    prefixes = " ".join(str(prefix) for prefix, _ in getattr(statement, "_prefixes", ()))
+    return "REPLACE" in prefixes.upper() or (
+        on_conflict is not None and type(on_conflict).__name__ != "OnConflictDoNothing"
+    )
+
+
+def _guard(name: str, changed: Callable[[Any], Iterable[Mapper[Any]]]) -> None:
+    """Make a bulk method of `Session` raise `Misuse` if it would change `Fenced` rows.
+
+    SQLAlchemy has no event for these methods. ``changed`` returns the mappers whose rows the method changes.
+    """
+    method: Callable[..., Any] = getattr(Session, name)
+
+    @functools.wraps(method)
+    def guarded(self: Session, first: Any, *args: Any, **options: Any) -> Any:
+        if name == "bulk_save_objects":
+            first = list(first)
+        for mapper in changed(first):
+            _refuse(f"{name}()", mapper)
+        return method(self, first, *args, **options)
+
+    setattr(Session, name, guarded)
+
+
+def _mappers_of_stored(objects: Iterable[object]) -> Iterable[Mapper[Any]]:
+    states = (cast("InstanceState[Any]", sqlalchemy.inspect(one)) for one in objects)
+    return {state.mapper for state in states if state.has_identity}
+
+
+_guard("bulk_save_objects", _mappers_of_stored)
+_guard("bulk_update_mappings", lambda entity: [sqlalchemy.inspect(entity).mapper])
