@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import threading
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -11,16 +12,21 @@ from typing import Any
 
 import pytest
 from apscheduler.events import EVENT_JOB_EXECUTED, EVENT_JOB_MISSED
+from apscheduler.executors.debug import DebugExecutor
 from apscheduler.jobstores.base import JobLookupError
 from apscheduler.jobstores.sqlalchemy import SQLAlchemyJobStore
 from apscheduler.schedulers.background import BackgroundScheduler
+from apscheduler.triggers.combining import OrTrigger
+from apscheduler.triggers.cron import CronTrigger
+from apscheduler.triggers.interval import IntervalTrigger
 
 import holdfast
 from holdfast.clock import monotonic
-from holdfast.integrations.apscheduler import LeaderOnly, candidate
+from holdfast.integrations.apscheduler import LeaderOnly, candidate, last_runs
 from holdfast.integrations.apscheduler.last_runs import KEPT, LastRuns
+from holdfast.integrations.apscheduler.triggers import is_same_trigger
 from holdfast.lab.servers import eventually
-from holdfast.sync import Client
+from holdfast.sync import Client, OpenCell
 
 HOUR = timedelta(hours=1)
 
@@ -140,6 +146,102 @@ def test_a_standby_that_starts_does_not_postpone_the_jobs_that_it_adds_again(
     alone.add_job(work, "interval", hours=1, id="hourly", replace_existing=True)
     alone.start()
     assert alone.get_job("hourly").next_run_time > job.next_run_time
+
+
+@pytest.mark.parametrize(
+    ("make", "one", "other"),
+    [
+        (lambda zone: CronTrigger(hour=8, timezone=zone), "UTC", "Asia/Tokyo"),
+        (lambda zone: OrTrigger([CronTrigger(hour=8, timezone=zone)]), "UTC", "Asia/Tokyo"),
+        (lambda end: CronTrigger(hour=8, end_date=end), None, "2020-01-01"),
+        (lambda start: IntervalTrigger(days=1, start_date=start), None, "2020-01-01 03:00:00"),
+        (lambda start: IntervalTrigger(days=1, start_date=start), "2020-01-01 02:00:00", "2020-01-01 03:00:00"),
+    ],
+)
+def test_a_trigger_with_another_zone_or_date_is_a_new_schedule(
+    make: Callable[[Any], Any], one: Any, other: Any
+) -> None:
+    assert is_same_trigger(make(one), make(one))
+    assert not is_same_trigger(make(other), make(one))
+
+
+def with_due_jobs(new: Callable[..., Scheduler], *names: str, after_first: Callable[[Scheduler], object]) -> Scheduler:
+    """Start a leader that finds several due jobs at once, and call ``after_first`` before it has stored the first."""
+    leader = new(executors={"default": DebugExecutor()})  # which runs the jobs in the scheduler's thread
+    for number, name in enumerate(names):
+        leader.add_job(work, "date", run_date=now() - HOUR + timedelta(seconds=number), id=name)
+    leader.add_listener(lambda event: event.job_id == names[0] and after_first(leader), EVENT_JOB_EXECUTED)
+    leader.start()
+    return leader
+
+
+def test_due_jobs_that_another_process_changes_before_their_turn_stay_changed(new: Callable[..., Scheduler]) -> None:
+    web, later = new(), now() + HOUR
+    web.start(paused=True)
+
+    def change(_: Scheduler) -> None:
+        web.remove_job("removed")
+        web.pause_job("paused")
+        web.add_job(work, "date", run_date=later, id="replaced", replace_existing=True)
+
+    leader = with_due_jobs(new, "first", "replaced", "paused", "removed", "last", after_first=change)
+    eventually(lambda: "last" in leader.names() and leader.get_job("last") is None)
+    assert leader.names() == ["first", "last"]
+    assert {job.id: job.next_run_time for job in web.get_jobs()} == {"replaced": later, "paused": None}
+
+
+def test_a_leader_that_loses_its_lease_among_due_jobs_starts_no_more(
+    hf: Client, new: Callable[..., Scheduler], caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level(logging.CRITICAL, "holdfast")
+    successors = []
+
+    def replace(leader: Any) -> None:
+        leader._candidate._leadership.resign()
+        successors.append(hf.election("jobs").campaign())
+
+    leader = with_due_jobs(new, "first", "second", after_first=replace)
+    eventually(lambda: successors and leader.get_job("first") is None)
+    assert (leader.names(), [job.id for job in leader.get_jobs()]) == (["first"], ["second"])
+
+
+def test_a_job_that_began_just_before_the_shutdown_does_not_run_again(new: Callable[..., Scheduler]) -> None:
+    stopping: list[threading.Thread] = []
+
+    def stop(leader: Scheduler) -> None:
+        thread = threading.Thread(target=leader.shutdown)
+        thread.start()
+        stopping.append(thread)
+        eventually(lambda: not leader.running)
+
+    first = with_due_jobs(new, "first", "second", after_first=stop)
+    eventually(lambda: stopping)
+    stopping[0].join()
+    second = leading(new())
+    eventually(lambda: "second" in second.names())
+    assert (first.names(), second.names()) == (["first"], ["second"])
+
+
+def test_a_shutdown_stores_the_runs_that_a_slow_engine_has_kept_back(
+    hf: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(last_runs, "KEPT", 1)
+    scheduler = leading(Scheduler(hf))
+    thread, put, putting = scheduler._candidate._thread, OpenCell.put, threading.Event()  # type: ignore[union-attr]
+
+    def slow_put(cell: OpenCell, value: bytes) -> None:
+        putting.set()
+        eventually(lambda: scheduler._candidate is None or scheduler._candidate._closing)
+        put(cell, value)
+
+    monkeypatch.setattr(OpenCell, "put", slow_put)
+    scheduler.add_job(work, "interval", hours=1, next_run_time=now(), id="hourly")
+    eventually(putting.is_set)
+    scheduler.add_job(work, "date", id="once")
+    eventually(lambda: "once" in scheduler.names())
+    scheduler.shutdown()
+    thread.join()
+    assert set(json.loads(hf.cell("jobs/jobs").read().value or b"")) == {"hourly", "once"}
 
 
 def test_a_paused_scheduler_lets_another_one_lead(new: Callable[..., Scheduler]) -> None:

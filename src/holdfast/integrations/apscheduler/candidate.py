@@ -44,7 +44,11 @@ class SchedulerCandidate:
         self._client = client
         self._election = election
         self._leadership: Leadership | None = None
+        self._has_led = False
+        """Whether the present attempt to lead has succeeded."""
         self._last_runs = LastRuns()
+        self._present: set[str] = set()
+        """The ids of the jobs in memory, as they were last seen while the scheduler ran."""
         self._waits_since = monotonic()
         self._busy_at = -float("inf")
         """When another scheduler was known to lead, on the clock `monotonic`."""
@@ -142,7 +146,6 @@ class SchedulerCandidate:
                 self._request = None
                 with self._election.campaign(timeout_s=WAIT_S) as leadership:
                     self._lead(leadership)
-                    self._finish_jobs(leadership)
                 self._stay_out()
             except AcquireTimeout:
                 self._busy_at = monotonic()
@@ -157,8 +160,9 @@ class SchedulerCandidate:
                 log.exception("this scheduler runs no jobs, and tries again in %g s", RETRY_S)
                 self._wait(RETRY_S)
             finally:
-                if self._leadership is not None:
-                    self._leadership = None
+                self._leadership = None
+                if self._has_led:
+                    self._has_led = False
                     self._waits_since = monotonic()
 
     def _lead(self, leadership: Leadership) -> None:
@@ -173,25 +177,31 @@ class SchedulerCandidate:
         self._private_gap_s = max(self._gap_s, 2 * ttl_s)
         self._leads_since = wall()
         self._is_stored = False
-        for job in self._private_jobs():
+        jobs = self._private_jobs()
+        self._present = {job.id for job in jobs}
+        for job in jobs:
             self.continue_schedule(job)
         leadership.on_lost(self._news.set)
         if leadership.can_hand_over:
             leadership.on_hand_over(self._on_hand_over)
         log.info("this scheduler now runs the jobs of %s (token %d)", self._election.name, leadership.token)
-        self._leadership = leadership
+        self._leadership, self._has_led = leadership, True
         self._scheduler.wakeup()
         while leadership.is_leader and not (self._closing or self._is_paused() or self._request):
             if not self._is_stored:
                 self._store_last_runs(cell)
             self._find_new_jobs()
             self._wait(None if self._is_stored and not self._stores(private=False) else self._look_s)
+        self._finish_jobs(leadership, cell)
 
-    def _finish_jobs(self, leadership: Leadership) -> None:
-        """Start no more jobs, and wait for those that run, if this scheduler was asked to hand over."""
+    def _finish_jobs(self, leadership: Leadership, cell: OpenCell) -> None:
+        """Start no more jobs, and store which ones were started. After a request to hand over, wait until they end."""
+        with self._scheduler._jobstores_lock:  # The scheduler holds it until it has stored the jobs that it started.
+            self._leadership = None
+        if leadership.is_leader and not self._is_stored:
+            self._store_last_runs(cell)
         if self._request is not None:
             log.info("%s asks this scheduler to hand over %s", self._request.owner, self._election.name)
-            self._leadership = None
             while leadership.is_leader and not self._closing and self._running_jobs():
                 time.sleep(LOOK_S)
 
@@ -210,7 +220,9 @@ class SchedulerCandidate:
         record = b"{}"
         if self._stores(private=True):
             present = {job.id for job in self._private_jobs()}
-            record = self._last_runs.dump(present, self._client.capabilities.max_value_bytes)
+            if self._scheduler.state != base.STATE_STOPPED:  # A shutdown removes all jobs from memory.
+                self._present = present
+            record = self._last_runs.dump(self._present, self._client.capabilities.max_value_bytes)
         try:
             if record != (cell.value or b"{}"):
                 cell.put(record)

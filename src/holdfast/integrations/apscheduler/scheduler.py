@@ -12,8 +12,10 @@ from ...clock import monotonic
 from ...errors import HoldfastError
 from ...sync import Client
 from .candidate import RETRY_S, SchedulerCandidate, log
+from .due_jobs import JobStores
 from .late_runs import TolerantExecutor
 from .modules import base, events, is_private, jobstores
+from .triggers import is_same_trigger
 
 ASK_S = 5.0
 """For how long the answer to "does another scheduler lead?" is reused, while many jobs are added."""
@@ -51,11 +53,26 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         self._asked_at = -float("inf")
         self._another_leads = False
         super().__init__(*config, **options)
+        self._jobstores: JobStores = JobStores(self._jobstores, self._is_processing, self._may_run)
         self.add_listener(self._on_start, events.EVENT_SCHEDULER_STARTED)
         self.add_listener(self._on_shutdown, events.EVENT_SCHEDULER_SHUTDOWN)
         changes = events.EVENT_SCHEDULER_PAUSED | events.EVENT_SCHEDULER_RESUMED | events.EVENT_JOBSTORE_ADDED
         self.add_listener(self._on_change, changes)
         self.add_listener(self._on_job_added, events.EVENT_JOB_ADDED)
+
+    def remove_job(self, job_id: str, jobstore: str | None = None) -> None:
+        if jobstore is not None and self._is_processing() and self.state == base.STATE_STOPPED:
+            # A shutdown has begun since the job's last run. APScheduler would leave the job to the next leader.
+            self._jobstores[jobstore].remove_job(job_id)
+        else:
+            super().remove_job(job_id, jobstore)
+
+    def _is_processing(self) -> bool:
+        return self._processing_thread == get_ident()
+
+    def _may_run(self) -> bool:
+        # While the scheduler stops, its executors start no more jobs, and due jobs are left to the next leader.
+        return self._candidate is not None and self._candidate.leads and self.state != base.STATE_STOPPED
 
     def _process_jobs(self) -> float | None:
         """Run due jobs if this scheduler leads, and return the seconds until the next job.
@@ -63,8 +80,8 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         If this returns None, APScheduler calls it again only when the scheduler is woken.
         """
         candidate = self._candidate
-        if candidate is None or not candidate.leads or self.state == base.STATE_STOPPED:
-            return None  # While it stops, the executors start no more jobs, and due jobs are left to the next leader.
+        if candidate is None or not self._may_run():
+            return None
         wait_s: float | None
         self._processing_thread = get_ident()
         try:
@@ -86,7 +103,7 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
 
     def _lookup_executor(self, alias: str) -> Any:
         executor = super()._lookup_executor(alias)
-        if self._processing_thread != get_ident():
+        if not self._is_processing():
             return executor
         return TolerantExecutor(executor, self._allowed_delay_s, self._on_submit)
 
@@ -117,7 +134,7 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         if jobstore is None or is_private(jobstore):
             return
         stored = jobstore.lookup_job(job.id)
-        if stored is not None and str(stored.trigger) == str(job.trigger) and self._does_another_lead():
+        if stored is not None and is_same_trigger(job.trigger, stored.trigger) and self._does_another_lead():
             job._modify(next_run_time=stored.next_run_time)
 
     def _does_another_lead(self) -> bool:

@@ -1,0 +1,26 @@
+"""Whether a job that a process adds again has the same schedule as the stored one."""
+
+from __future__ import annotations
+
+from typing import Any
+
+OPTIONS = ("timezone", "start_date", "end_date", "jitter")
+"""The attributes that decide when a trigger fires, and that its text leaves out."""
+
+
+def is_same_trigger(new: Any, stored: Any) -> bool:
+    """Return whether two triggers of APScheduler were made with the same arguments."""
+    names = [name for name in OPTIONS if name != "start_date" or not _has_default_start(new)]
+    return (
+        str(new) == str(stored)
+        and all(str(getattr(new, name, None)) == str(getattr(stored, name, None)) for name in names)
+        and all(map(is_same_trigger, getattr(new, "triggers", ()), getattr(stored, "triggers", ())))
+    )
+
+
+def _has_default_start(trigger: Any) -> bool:
+    """Return whether this is an interval that counts from the moment at which it was made, as it does by default.
+
+    APScheduler does not note that. But such a moment, unlike a date that a programmer gives, is no whole second.
+    """
+    return hasattr(trigger, "interval") and bool(trigger.start_date.microsecond)
