@@ -10,6 +10,7 @@ import pickle
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -203,6 +204,25 @@ def hidden(key: str, prefix: str, version: int) -> str:
 
 
 @pytest.mark.parametrize("cache", [{}], indirect=True)
+def test_patterns_and_timeouts_have_the_forms_of_django_redis(cache: Any) -> None:
+    cache.set_many({"a*": 1, "ab": 2, "a[": 3})
+    assert (cache.keys(r"a\*"), cache.keys(r"\a\["), cache.keys("a[^b]")) == (["a*"], ["a["], ["a*", "a["])
+    assert cache.expire("ab", timedelta(days=1))
+    assert cache.ttl("ab") == pytest.approx(86_400, abs=600)
+
+
+def test_a_function_that_asks_for_its_own_value_does_not_wait_for_itself(cache: Any) -> None:
+    async def outer() -> Any:
+        return await cache.aget_or_set("async", lambda: 1) + 1
+
+    async def ask() -> Any:
+        async with ours.ahf:
+            return await cache.aget_or_set("async", outer)
+
+    assert cache.get_or_set("blocking", lambda: cache.get_or_set("blocking", lambda: 1) + 1) == 2
+    assert asyncio.run(ask()) == 2
+
+
 def test_a_lock_of_the_cache_is_one_of_its_key(cache: Any) -> None:
     with cache.lock("report", timeout=60, blocking_timeout=5) as lease:
         assert lease.name == "cache::1:report"

@@ -60,7 +60,20 @@ def test_a_lock_lasts_until_the_commit(taken: Any) -> None:
             transaction.on_commit(lambda: seen.append(taken()))
         assert taken() == ["invoice:1"]
         assert seen == []
-    assert seen == [["invoice:1"], []]
+    assert seen == [[], []]
+    assert taken() == []
+
+
+def test_a_lock_ends_with_the_commit_though_a_function_for_on_commit_fails(taken: Any) -> None:
+    def send_task() -> None:
+        raise Failed
+
+    # The traceback keeps the functions that Django has not called, as a page or a report of the error does.
+    with pytest.raises(Failed) as failed, transaction.atomic():  # noqa: PT012
+        transaction.on_commit(send_task)
+        with lock_until_commit("invoice:1"), lock_until_commit("invoice:2"), lock_until_commit("invoice:1"):
+            pass
+    assert failed.tb is not None
     assert taken() == []
 
 
@@ -144,15 +157,15 @@ def test_a_lost_lease_rolls_the_transaction_back(taken: Any) -> None:
 def test_a_view_with_atomic_requests_is_locked_until_the_commit(taken: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     seen: list[Any] = []
 
-    def note_at_commit(view: Any) -> Any:
+    def note_before_commit(view: Any) -> Any:
         def noted(request: Any, number: int) -> HttpResponse:
-            transaction.on_commit(lambda: seen.append(taken()))
             response: HttpResponse = view(request, number)
+            seen.append(taken())
             return response
 
         return noted
 
-    @note_at_commit
+    @note_before_commit
     @lock_until_commit("invoice:{number}", on_busy="skip")
     def charge(request: Any, number: int) -> HttpResponse:
         if request.GET:

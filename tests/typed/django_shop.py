@@ -4,7 +4,7 @@ from typing import assert_type
 
 from django.http import HttpRequest, HttpResponse
 
-from holdfast.integrations.django import ahf, hf
+from holdfast.integrations.django import ahf, hf, lock_until_commit
 
 
 class Invoice:
@@ -29,5 +29,17 @@ async def async_view(request: HttpRequest, pk: int) -> HttpResponse:
         return HttpResponse(b"%d" % lease.token)
 
 
+@lock_until_commit("invoice:{pk}", timeout_s=3)
+def charge(pk: int) -> int:
+    return pk
+
+
+@lock_until_commit("invoice:{pk}", on_busy="skip")
+def remind(pk: int) -> int:
+    return pk
+
+
+assert_type(charge(1), int)
+assert_type(remind(1), int | None)
 assert_type(Invoice().pay(amount=3), int)
 assert_type(Invoice().show(), str | None)

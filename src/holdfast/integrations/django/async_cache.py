@@ -7,10 +7,12 @@ It is the thread in which Django runs all blocking code of a request, because st
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import inspect
 import pickle
 import weakref
 from collections.abc import Callable, Coroutine
+from contextvars import ContextVar
 from importlib import import_module
 from typing import Any
 
@@ -24,6 +26,9 @@ FILL_WAIT_S = 3600.0
 """How many seconds to wait for another process or task that computes a missing value."""
 
 _flights: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, AsyncSingleFlight] = weakref.WeakKeyDictionary()
+
+_filling: ContextVar[frozenset[str]] = ContextVar("holdfast_filling", default=frozenset())
+"""The values that this task is computing. It must not wait for itself if it asks for one of them again."""
 
 
 async def _run(function: Callable[..., Any], *args: Any, **options: Any) -> Any:
@@ -89,10 +94,13 @@ class AsyncMethods:
         if data is None:
             map = await _run(store.map)
             flight = _flights.setdefault(asyncio.get_running_loop(), AsyncSingleFlight())
-            async with (
-                flight.enter(f"{map.store} {key}", FILL_WAIT_S),
-                async_fill_lock(ahf if ttl_s != 0 else None, map.name, key, FILL_WAIT_S),
-            ):
+            name, filling = f"{map.store} {key}", _filling.get()
+            async with contextlib.AsyncExitStack() as turn:
+                if name not in filling:
+                    await turn.enter_async_context(flight.enter(name, FILL_WAIT_S))
+                    client = ahf if ttl_s != 0 else None
+                    await turn.enter_async_context(async_fill_lock(client, map.name, key, FILL_WAIT_S))
+                    turn.callback(_filling.reset, _filling.set(filling | {name}))
                 data = await _run(store.get, key)
                 if data is None:
                     value = default()

@@ -14,12 +14,14 @@ Values are stored as pickles, as Django's own backends do.
 from __future__ import annotations
 
 import fnmatch
+import glob
 import itertools
 import math
 import os
 import pickle
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from datetime import timedelta
 from importlib import import_module
 from typing import Any, Unpack
 
@@ -223,9 +225,9 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
             return 0
         return None if found.expires_at is None else max(1, round((found.expires_at - wall()) * 1000))
 
-    def expire(self, key: str, timeout: float, version: int | None = None) -> bool:
+    def expire(self, key: str, timeout: float | timedelta, version: int | None = None) -> bool:
         """Let the value expire in ``timeout`` seconds, and return whether there is one."""
-        return self.touch(key, timeout, version)
+        return self.touch(key, timeout.total_seconds() if isinstance(timeout, timedelta) else timeout, version)
 
     def persist(self, key: str, version: int | None = None) -> bool:
         """Let the value never expire, and return whether there is one."""
@@ -234,7 +236,8 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
     def keys(self, search: str = "*", version: int | None = None) -> list[str]:
         """Return the keys that match a pattern such as ``user:*``, with the wildcards ``*``, ``?`` and ``[…]``.
 
-        This reads the names of all keys on the servers, so the time it takes grows with their number.
+        As in Redis, a backslash makes the next character stand for itself. This reads the names of all keys
+        on the servers, so the time it takes grows with their number.
         """
         return sorted(set(self.iter_keys(search, version)))
 
@@ -246,8 +249,9 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         head = self.make_key("", version=version)
         if self.make_key(search, version=version) != head + search:
             raise Misuse("keys cannot be searched, since the KEY_FUNCTION of this cache does not put them at the end")
-        matches = re.compile(fnmatch.translate(search.replace("[^", "[!"))).match
-        begins = re.split(r"[*?[]", search, maxsplit=1)[0]
+        pattern = re.sub(r"\\(.)|\[\^", lambda found: glob.escape(found[1]) if found[1] else "[!", search)
+        matches = re.compile(fnmatch.translate(pattern)).match
+        begins = re.split(r"[*?[\\]", search, maxsplit=1)[0]
         names = (key.decode(errors="replace")[len(head) :] for key in self.store.scan((head + begins).encode()))
         return (name for name in names if matches(name))
 

@@ -10,22 +10,34 @@ that, so the next holder of the lock would not see them.
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 from __future__ import annotations
 
+import weakref
 from importlib import import_module
 from types import TracebackType
-from typing import Any, Unpack
+from typing import TYPE_CHECKING, Any, Literal, Unpack, overload
 
 from ...core.locks import options as lock_options
-from ...core.locks.options import LockOptions
+from ...core.locks.options import CommonLockOptions, LockOptions
 from ...core.session import Session
 from ...errors import HoldfastError
 from ...messages import get_logger
 from ...sync import Lease
 from ...sync.lock import Lock
 
+if TYPE_CHECKING:
+    from ...sync.lock import SkippingLock
+
 # Django has no type annotations
 _db: Any = import_module("django.db")
 
 log = get_logger("holdfast.django")
+
+
+@overload
+def lock_until_commit(name: str, *, on_busy: Literal["skip"], **options: Unpack[CommonLockOptions]) -> SkippingLock: ...
+
+
+@overload
+def lock_until_commit(name: str, **options: Unpack[LockOptions]) -> Lock: ...
 
 
 def lock_until_commit(name: str, **options: Unpack[LockOptions]) -> Lock:
@@ -59,14 +71,15 @@ class LockUntilCommit(Lock):
         return lease
 
     def _watch_transactions(self, block: Lock | None) -> None:
-        """Ask Django to report the end of the transactions around a ``with`` block that begins now.
-
-        This comes before the functions that the block itself passes to ``on_commit``, so they find the lock released.
-        """
+        """Ask Django to report the end of the transactions around a ``with`` block that begins now."""
         connections = _in_transaction() if block is not None else []
         hold = _Hold(self, len(connections))
         for connection in connections:
-            connection.on_commit(_TransactionEnd(hold))
+            end = _TransactionEnd(hold)
+            connection.on_commit(end)
+            # In a `TestCase`, Django counts the functions for `on_commit`, and calls none of them.
+            if not any(map(_is_of_test_case, connection.atomic_blocks)):
+                _Commit.of(connection).ends.add(end)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -96,9 +109,12 @@ def _in_transaction() -> list[Any]:
     return [
         connection
         for connection in _db.connections.all(initialized_only=True)
-        if connection.in_atomic_block
-        and not all(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
+        if connection.in_atomic_block and not all(map(_is_of_test_case, connection.atomic_blocks))
     ]
+
+
+def _is_of_test_case(atomic_block: object) -> bool:
+    return getattr(atomic_block, "_from_testcase", False)
 
 
 class _Hold:
@@ -132,6 +148,30 @@ class _TransactionEnd:
             hold.end()
 
     __del__ = __call__
+
+
+class _Commit:
+    """The first function for ``on_commit`` of a transaction, which releases its locks.
+
+    So the other functions find the locks released. And if one of them raises an error, after which Django calls no
+    further ones, no lock stays held.
+    """
+
+    def __init__(self) -> None:
+        self.ends: weakref.WeakSet[_TransactionEnd] = weakref.WeakSet()
+
+    @classmethod
+    def of(cls, connection: Any) -> _Commit:
+        """Return this function of the connection's transaction, and register it at the first call."""
+        first = connection.run_on_commit[0][1]
+        if not isinstance(first, cls):
+            first = cls()
+            connection.run_on_commit.insert(0, (set(), first, False))  # It belongs to no savepoint.
+        return first
+
+    def __call__(self) -> None:
+        for end in list(self.ends):
+            end()
 
 
 def _hold_of(lock: Lock) -> _Hold | None:
