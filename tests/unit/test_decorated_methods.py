@@ -131,6 +131,27 @@ def test_a_call_without_the_argument_that_the_name_needs_is_refused(api: Api) ->
     api.run(scenario)
 
 
+@pytest.mark.parametrize("name", ["{invoice.number}", "{invoice[number]}", "{invoice:d}"])
+def test_a_name_that_does_not_fit_the_argument_is_refused(api: Api, name: str) -> None:
+    async def scenario(hf: Any) -> None:
+        with pytest.raises(Misuse, match="does not fit the arguments of"):
+            await go(hf.lock(name)(api.function(lambda invoice: None))({}))
+
+    api.run(scenario)
+
+
+def test_a_name_with_a_memory_address_is_warned_of_once(api: Api, caplog: pytest.LogCaptureFixture) -> None:
+    async def scenario(hf: Any) -> None:
+        function = hf.lock("invoice:{invoice}")(api.function(lambda invoice: None))
+        await go(function(42))
+        assert caplog.messages == []
+        await go(function(object()))
+        await go(function(object()))
+        assert ["other processes get another lock" in message for message in caplog.messages] == [True]
+
+    api.run(scenario)
+
+
 def test_a_view_of_django_is_decorated_as_a_method(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         def get(self: Any, request: object, pk: int) -> str:

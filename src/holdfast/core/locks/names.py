@@ -10,6 +10,12 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ...errors import Misuse
+from ...messages import get_logger
+
+log = get_logger("holdfast.lock")
+
+_ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+>")
+"""The end of the text of an object whose class has no text of its own."""
 
 _NAMED = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 
@@ -75,12 +81,26 @@ def call_namer(name: str, function: Callable[..., Any]) -> Callable[..., str] | 
         if root not in called.signature.parameters and not (called.extra and root.isidentifier()):
             raise Misuse(f"{{{field}}} in the name {name!r} is no parameter of {_title(called)}")
 
+    has_warned = False
+
     def named(*args: Any, **kwargs: Any) -> str:
+        nonlocal has_warned
         arguments = called.arguments(args, kwargs)
         for root, field in roots.items():
             if root not in arguments:
                 raise Misuse(f"{{{field}}} in the name {name!r} is no argument of this call of {_title(called)}")
-        return name.format_map(arguments)
+        try:
+            filled = name.format_map(arguments)
+        except (AttributeError, LookupError, TypeError, ValueError) as error:
+            raise Misuse(f"the name {name!r} does not fit the arguments of {_title(called)}: {error!r}") from error
+        if not has_warned and _ADDRESS.search(filled):
+            has_warned = True
+            log.warning(
+                "the name %r contains the memory address of an object, so other processes get another lock: put an "
+                "attribute into the name, as in {self.id}",
+                name,
+            )
+        return filled
 
     return named
 
