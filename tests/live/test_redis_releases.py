@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -11,8 +12,10 @@ from observer import Observer
 from peer import FIRST_RELEASE, Peer
 from redis_live import LiveRedis
 
+from holdfast.engines.redis.engine import RedisEngine
 from holdfast.errors import AcquireTimeout, Misuse
 from holdfast.lab.servers import eventually
+from holdfast.model import Claim, State, Turnstile
 
 pytestmark = pytest.mark.live
 
@@ -115,3 +118,75 @@ def test_a_queue_of_the_first_release_is_served_after_its_time(
         waiter.do("release")
         ours.result(60).release()
     assert server.claims("x") == ()
+
+
+def takes_turns(server: LiveRedis, client: Any, old: Peer, name: str) -> None:
+    """Check that a process of the first release can wait for a lock of this release, and gets it."""
+    lease = client.lock(name, ttl_s=TTL_S).acquire()
+    assert server.client.hget(f"holdfast:{{:lock:{name}}}:h", "v") == b"1"
+    old.order("acquire", name, TTL_S)
+    held_by(server, name, lease.token, waiting=1)
+    lease.release()
+    assert old.answer() > lease.token
+    old.do("release")
+
+
+def test_a_process_of_the_first_release_is_noticed_by_a_lock_that_it_has_released(
+    server: LiveRedis, connect: Connect, older: Callable[[], Peer]
+) -> None:
+    client, late = connect(server.url), older()
+    client.lock("another").acquire().release()
+    late.do("acquire", "x", TTL_S)
+    late.do("release")
+    takes_turns(server, client, late, "x")
+
+
+@pytest.mark.parametrize("first", ["lock", "semaphore"])
+def test_the_first_release_is_remembered_when_the_server_loses_its_traces(
+    server: LiveRedis, connect: Connect, older: Callable[[], Peer], first: str
+) -> None:
+    old = older()
+    old.do("acquire", "x", TTL_S)
+    old.do("release")
+    client = connect(server.url)
+    client.lock("x").acquire().release()
+    server.client.flushall()  # as by a restart without persistence
+    (client.lock("x") if first == "lock" else client.semaphore("s", 2)).acquire().release()
+    takes_turns(server, connect(server.url), old, "x")
+
+
+def test_a_client_goes_over_to_the_new_layout_when_the_first_release_is_gone(
+    server: LiveRedis, connect: Connect, older: Callable[[], Peer]
+) -> None:
+    older().do("acquire", "another", TTL_S)
+    client = connect(server.url)
+    layouts = []
+    for _ in range(2):
+        lease = client.lock("x").acquire()
+        layouts.append(server.client.hget("holdfast:{:lock:x}:h", "v"))
+        lease.release()
+        last, bound, _ = server.client.get(LAST_TOKEN).split(b" ")
+        server.client.set(LAST_TOKEN, b"%b %b 0" % (last, bound))  # as an hour after the last trace
+    assert layouts == [b"1", b"1.1"]
+
+
+def test_a_renewal_does_not_let_one_key_of_the_first_layout_outlive_the_others(
+    server: LiveRedis, older: Callable[[], Peer]
+) -> None:
+    """Without its other keys, the hash would count a holder that never expires."""
+    older().do("acquire", "x", TTL_S)
+    engine = RedisEngine(server.url)
+    with contextlib.closing(engine.blocking_link()) as link:
+        (request,) = engine.renew([(Turnstile("lock", "x", 1), Claim("expired", 1, TTL_S, ""))])
+        assert link.call(request, 30.0)["expired"].state is State.GONE
+    assert server.client.pttl("holdfast:{:lock:x}:h") <= (TTL_S + 2) * 1000
+
+
+def test_traces_in_a_namespace_that_the_user_may_not_read_stop_nobody(
+    server: LiveRedis, connect: Connect, older: Callable[[], Peer]
+) -> None:
+    older().do("acquire", "x", TTL_S)
+    server.client.execute_command("ACL", "SETUSER", "shop", "on", ">secret", "~holdfast:{shop:*", "&*", "+@all")
+    lease = connect(f"redis://shop:secret@127.0.0.1:{server.port}", namespace="shop").lock("x").acquire()
+    assert lease.state == "HELD"
+    lease.release()

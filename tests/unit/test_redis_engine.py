@@ -9,7 +9,7 @@ import random
 import re
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -119,6 +119,9 @@ def own_user(own_server: Server, connect: Callable[..., User]) -> User:
 # -- the same as the reference
 
 
+KINDS = ("enter", "enter", "nowait", "leave", "leave", "bury", "renew", "look", "list", "capacity")
+
+
 class Step:
     """One random operation, done on both engines; tokens are compared by their rank."""
 
@@ -159,14 +162,14 @@ class Step:
                 outcomes.append(type(error))
         assert outcomes[0] == outcomes[1]
 
-    def turnstile(self) -> None:
+    def turnstile(self, kinds: Sequence[str] = KINDS) -> None:
         rng = self.rng
         turnstile = rng.choice(self.turnstiles)
         id = f"c{rng.randrange(40)}"
         weight = {"rw": rng.choice((1, 1 << 30)), "semaphore": rng.randrange(4)}.get(turnstile.kind, 1)
         if turnstile.resizable:
             turnstile = replace(turnstile, capacity=rng.choice((3, 3, 4, 6)))
-        kind = rng.choice(("enter", "enter", "nowait", "leave", "leave", "bury", "renew", "look", "list", "capacity"))
+        kind = rng.choice(kinds)
         if kind in ("enter", "nowait"):
             self.both(lambda u: u.engine.enter(turnstile, u.claim(id, weight, 5000.0), kind == "nowait"))
         elif kind in ("leave", "bury"):
@@ -222,6 +225,26 @@ def test_it_answers_as_the_reference_engine_does(user: User, seed: int) -> None:
         step.cell()
 
 
+@pytest.mark.parametrize("used", [False, True], ids=["new", "used before"])
+@pytest.mark.parametrize("tombstones", range(14))
+def test_a_lock_has_one_holder_however_many_tombstones_it_has(user: User, tombstones: int, used: bool) -> None:
+    if used:
+        user.enter("earlier")
+        user.leave("earlier")
+    for number in range(tombstones):  # as after a restart of the server, which has forgotten these claims
+        assert not user.leave(f"forgotten {number}")
+    assert [user.enter(id).state for id in "abc"] == [State.ADMITTED, State.WAITING, State.WAITING]
+    assert [claim.id for claim in user.look().claims] == ["a", "b", "c"]
+
+
+def test_new_locks_answer_as_the_reference_engine_does(user: User) -> None:
+    step = Step(random.Random(0), (User(MemoryEngine()), user))
+    for number in range(100):
+        step.turnstiles = [Turnstile("lock", f"plain {number}", 1)]
+        for _ in range(10):
+            step.turnstile(("enter", "nowait", "leave", "bury"))
+
+
 def test_the_same_claims_are_signalled_in_the_same_order_as_by_the_reference(user: User) -> None:
     memory = User(MemoryEngine())
     announcing = Turnstile("rw", "loud", 10, announces=True)
@@ -258,6 +281,23 @@ def test_a_lease_that_ended_is_swept_and_the_next_is_admitted_and_told(user: Use
     eventually(lambda: Signal("admitted", "next") in user.signals)
     assert user.renew("gone")["gone"].state is State.GONE
     assert not user.leave("gone")
+
+
+def test_a_claim_behind_a_waiter_whose_lease_has_ended_waits_for_the_holder(user: User) -> None:
+    user.enter("holder", ttl_s=600.0)
+    user.enter("dead", ttl_s=0.05)
+    eventually(lambda: len(user.look().claims) == 1)
+    assert user.enter("next").state is State.WAITING
+    assert [(claim.id, claim.admitted) for claim in user.look().claims] == [("holder", True), ("next", False)]
+
+
+def test_a_waiter_that_comes_back_after_its_lease_has_ended_takes_nobody_out_of_the_queue(user: User) -> None:
+    for id in ("dead holder", "paused", "second", "third"):
+        user.enter(id, ttl_s=600.0)
+    user.renew("paused", "dead holder", ttl_s=0.05)
+    time.sleep(0.1)  # without a request, since the first one after both leases have ended is the one to be tried
+    assert user.renew("paused")["paused"].state is State.GONE
+    assert [(claim.id, claim.admitted) for claim in user.look().claims] == [("second", True), ("third", False)]
 
 
 def test_keys_vanish_by_themselves_and_that_of_the_last_token_last(user: User, server: Server) -> None:

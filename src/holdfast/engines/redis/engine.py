@@ -36,7 +36,7 @@ from .deployments import ClusterAddresses, ReplicaAcks, SentinelAddresses, deplo
 from .keys import RedisKeys
 from .links import RedisLink
 from .listing import TurnstileListing
-from .locks import LockRequests, is_exclusive
+from .locks import MET_OLDER, LockRequests, is_exclusive, with_argument
 from .one_endpoint import adapt_keys
 from .protocol import CHANNELS, ScriptCall, WaitCommand, bulk, pack
 from .replies import (
@@ -149,18 +149,20 @@ class RedisEngine:
                 return request
         else:
             body = self._enter_call(turnstile, claim, nowait)
+            if self._locks.has_met_older:
+                body = with_argument(body, MET_OLDER)
             request = Request("enter", body, partial(parse_entered, turnstile))
         return request if self.acks is None else _with_acks(request, self.acks, _has_claim)
 
     def _enter_call(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> ScriptCall:
         claim_id, *rest = claim
-        count, arguments = self._enter_arguments(nowait, turnstile.kind, turnstile.capacity, turnstile.announces, *rest)
+        arguments = self._enter_arguments(nowait, turnstile.kind, turnstile.capacity, turnstile.announces, *rest)
         keys, id = self._keys.of_turnstile(turnstile.address), claim_id.encode()
         size = len(id)
         packed = b"%b%b$%d\r\n%b%b\r\n%b$%d\r\n%b\r\n%b" % (
             _SEVEN, keys.packed, len(keys.tombstone) + size, keys.tombstone, id, keys.last_token, size, id, arguments
         )  # fmt: skip
-        return ScriptCall(scripts.ENTER, count, packed)
+        return ScriptCall(scripts.ENTER, 18, packed)  # the number includes the keys and the claim's id
 
     def _first_enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Operation[ClaimStatus]:
         status = yield from adapt_keys(
@@ -173,10 +175,9 @@ class RedisEngine:
     def _pack_enter_arguments(
         self, nowait: bool, kind: str, capacity: int, announces: bool, weight: int, ttl_s: float, inbox: str,
         owner: str, payload: bytes,
-    ) -> tuple[int, bytes]:  # fmt: skip
+    ) -> bytes:  # fmt: skip
         """Encode a request to join the queue of a lock."""
-        resizable = kind == RESIZABLE
-        packed = b"".join((
+        return b"".join((
             _YES if nowait else _NO,
             bulk(b"%d" % weight),
             _pack_milliseconds(ttl_s),
@@ -185,9 +186,8 @@ class RedisEngine:
             self._inbox(inbox),
             bulk(owner),
             bulk(payload),
-            _YES if resizable else b"",
+            _YES if kind == RESIZABLE else _NO,
         ))  # fmt: skip
-        return 17 + resizable, packed  # the number includes the keys and the claim's id
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:
         if is_exclusive(turnstile):

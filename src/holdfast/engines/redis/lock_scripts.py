@@ -7,6 +7,7 @@ call that defines them. The hash has these fields:
 * ``v``: the layout. ``t``: the last token. ``u`` and ``m``: until when a claim with the ttl ``m`` may enter without the
   other key, and without a change of the time at which this one expires.
 * ``l`` and an id: the claim of a holder behind which nobody has waited. Deleting this field releases the lock.
+  It exists only beside exactly the four fields above, because the scripts find it by the number of fields.
 * ``o``, ``f``, ``d`` and ``w`` otherwise: the id of the holder, when its lease began or was renewed, its ttl, and '1'
   if it was told that others wait.
 * ``y`` and ``z``: the ids of the first and the last waiting claim. ``e``: when the last one entered, if it is known.
@@ -83,6 +84,7 @@ local function pass_on()
       return
     end
     call('HDEL', h, 'c' .. next)
+    if next == id then record = nil end
   end
   holder = nil
   call('HDEL', h, 'o', 'f', 'd', 'w', 'y', 'z', 'e')
@@ -186,7 +188,7 @@ end
 """
 
 # The fourth argument is 1 for a claim that does not wait, and 2 if the client expects a queue, so that the number of
-# fields need not be read. The reply ends with 0 instead of -1 if the claim is stored in the field ``l``.
+# fields need not be read. The reply to an admitted claim ends with 0 instead of -1 if it is stored in the field ``l``.
 ENTER_LOCK = Script(
     _CONSTANTS,
     _TIME,
@@ -207,7 +209,7 @@ elseif fields > 12 and ARGV[4] ~= '1' then
   then
     call('HSET', KEYS[1], 't', now, 'c' .. id, now .. now .. ARGV[3], 'n' .. last, id, 'p' .. id, last, 'z', id,
       'e', now)
-    return '2 ' .. now .. ' 0 ' .. ARGV[2] - (now - since) / 1000
+    return '2 ' .. now .. ' 0 ' .. math.max(0, ARGV[2] - (now - since) / 1000)
   end
 end
 """,
@@ -226,15 +228,20 @@ if holder and wanted ~= '1' then
   if ARGV[4] == '1' then call('HSET', h, 'w', wanted) end
 end
 if holder and ARGV[4] == '1' then return '3 0 0 -1' end
-local token, extends = now, not (limit and top < now and now < limit and usual == ARGV[2])
+local token, older = now, false
+local extends = not (limit and top < now and now < limit and usual == ARGV[2])
 if extends then
-  if size > FREE then forget() end
-  local older
-  token, limit, older = next_token(KEYS[2], top, 10000000)
-  if older and not holder and (size == 0 or size == FREE) then
-    call('DEL', h)
-    return OTHER
-  end
+  -- Reading all fields is costly in a long queue, so there it is not done for each claim with another ttl.
+  if size > FREE and not (holder and now < limit) then forget() end
+  local trace = not top and redis.pcall('GET', string.sub(h, 1, -2) .. 't')
+  if type(trace) ~= 'string' then trace = nil end
+  token, limit, older = next_token(KEYS[2], top or trace, 10000000, is_trace(trace))
+end
+-- Without a token, the fields of this hash are tombstones, however many they are.
+local alone = not holder and size == (top and FREE or 0)
+if older and alone then
+  call('DEL', h)
+  return OTHER
 end
 local text = now .. token .. ARGV[3]
 if holder then
@@ -251,7 +258,6 @@ if holder then
   if extends then live(ttl + 70000) end
   return '2 ' .. token .. ' 0 ' .. string.format('%d', math.max(0, math.ceil(ms)))
 end
-local alone = size == 0 or size == FREE
 if alone then
   call('HSET', h, 'v', LAYOUT, 't', token, 'u', limit, 'm', ttl, 'l' .. id, text)
 else
@@ -357,11 +363,11 @@ end
 local function renew(i)
   local changed = ARGV[3 * i]
   h, id, ttl = KEYS[i], ARGV[3 * i - 2], ARGV[3 * i - 1]
-  live(ttl + 60000)
   local alone = call('HGET', h, 'l' .. id)
   if alone then
     local since, token, length = parse(alone)
     if since > now or left_ms(since, length) > 0 then
+      live(ttl + 60000)
       store('l' .. id, renewed(alone, changed))
       return '1 ' .. token .. ' 0 -1'
     end
@@ -372,6 +378,7 @@ local function renew(i)
   local layout = read()
   if layout then return 'L ' .. layout .. ' 0 -1' end
   if not record then return '4 0 0 -1' end
+  live(ttl + 60000)
   store('c' .. id, renewed(record, changed))
   if holder == id then
     start, span = now, ttl

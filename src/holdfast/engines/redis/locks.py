@@ -1,7 +1,7 @@
 """The requests for exclusive locks, which have a layout of their own: see `lock_scripts`.
 
 While processes of the first release may be there, such a lock is stored as any other turnstile. The reply says so, and
-then the link sends the request for that.
+then the link sends the request for that. Later requests begin with that layout, until a reply says the opposite.
 """
 
 from __future__ import annotations
@@ -19,14 +19,18 @@ from .protocol import CHANNELS, FieldRemoval, ScriptCall, bulk
 from .replies import AS_LOCK, parse_bool, parse_entered, parse_renewed, parse_snapshot
 from .scripts import Script
 
-_ONE = bulk("1")
 _YES, _NO = bulk("1"), bulk("0")
 
 AS_OTHERS = lock_scripts.OTHER
 """The reply that a lock is stored as other turnstiles are."""
 
-OLDER_FOR = 100
-"""How many requests begin with the layout of the first release, after a reply has said that a lock has it."""
+MET_OLDER, MET_OLDER_AT_LOCK = bulk("1"), bulk("2")
+"""The last argument of `scripts.ENTER` while this client stores locks as the first release does."""
+
+
+def with_argument(call: ScriptCall, argument: bytes) -> ScriptCall:
+    """Return a call of a Lua script with one more argument, which is given encoded."""
+    return ScriptCall(call.script, call.count + 1, call.rest + argument)
 
 
 def is_exclusive(turnstile: Turnstile) -> bool:
@@ -44,14 +48,17 @@ class LockCall(ScriptCall):
     requests: LockRequests
 
     def other(self) -> ScriptCall:
+        """Return the same call for the layout of the first release."""
         raise NotImplementedError
 
     def replacement(self) -> ScriptCall:
-        self.requests.older = OLDER_FOR
+        self.requests.has_met_older = True
         return self.other()
 
 
 class PlainLockCall(LockCall):
+    """A call that releases or shows an exclusive lock."""
+
     __slots__ = ("_build_other",)
 
     def __init__(
@@ -89,7 +96,7 @@ class EnterCall(LockCall):
 
     def parse(self, reply: bytes) -> ClaimStatus:
         """Parse the reply to a request for a lock. Raises `Misuse` if the lock has a different capacity."""
-        if reply[-4:] == b" 0 0":
+        if reply[:2] == b"1 " and reply[-4:] == b" 0 0":
             # The claim is alone, so it can be released by the shortest request until it expires.
             keys, claim = self.keys, self.claim
             keys.alone, keys.alone_until, keys.queues = claim.id, now() + claim.ttl_s, False
@@ -121,15 +128,18 @@ class ReleaseAlone(FieldRemoval):
 
 
 class OlderCall(ScriptCall):
+    """A call for an exclusive lock in the layout of the first release. ``then`` is the same for the new layout."""
+
     __slots__ = ("then",)
 
     refusal = AS_LOCK
 
-    def __init__(self, call: ScriptCall, then: ScriptCall) -> None:
+    def __init__(self, call: ScriptCall, then: LockCall) -> None:
         super().__init__(call.script, call.count, call.rest)
         self.then = then
 
     def replacement(self) -> ScriptCall:
+        self.then.requests.has_met_older = False
         return self.then
 
 
@@ -147,8 +157,8 @@ class LockRequests:
     ) -> None:
         self._keys = keys
         self.enter_other, self._leave_other, self._look_other = enter, leave, look
-        self.older = 0
-        """How many more requests begin with the layout of the first release."""
+        self.has_met_older = False
+        """Whether requests begin with the layout of the first release."""
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
         """Return the request to acquire a lock, or to join its queue."""
@@ -157,7 +167,9 @@ class LockRequests:
         if about != keys.last:
             keys.arguments, keys.last = _pack_arguments(*about), about
         call = EnterCall(self, keys, turnstile, claim, nowait)
-        return Request("enter", self._first(call) if self.older else call, call.parse)
+        if self.has_met_older:
+            return Request("enter", OlderCall(with_argument(call.other(), MET_OLDER_AT_LOCK), call), call.parse)
+        return Request("enter", call, call.parse)
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:
         """Return the request to release a lock, or to leave its queue."""
@@ -184,15 +196,12 @@ class LockRequests:
         return Request("renew", body, parse_renewed([claim.id for _, claim in batch]))
 
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
-        packed = _ONE + self._keys.of_lock(turnstile.address).lock
+        packed = bulk("1") + self._keys.of_lock(turnstile.address).lock
         call = PlainLockCall(lock_scripts.LOOK_LOCK, 2, packed, self, partial(self._look_other, turnstile))
         return Request("look", self._first(call), partial(parse_snapshot, turnstile))
 
     def _first(self, call: LockCall) -> ScriptCall:
-        if not self.older:
-            return call
-        self.older -= 1
-        return OlderCall(call.other(), call)
+        return OlderCall(call.other(), call) if self.has_met_older else call
 
 
 def _pack_arguments(way: str, ttl_s: float, inbox: str, owner: str, payload: bytes) -> bytes:

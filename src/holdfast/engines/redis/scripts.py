@@ -52,21 +52,26 @@ class Script:
 LAYOUT_LINE = f"local LAYOUT = '{LAYOUT}'"
 
 TOKENS = r"""
+-- Return whether a client of the first release has written this value of a key ``t``.
+local function is_trace(value)
+  return type(value) == 'string' and string.sub(value, -1) ~= ' '
+end
+
 -- Return a token above all earlier ones of a turnstile. `last` is the last of them, if it is known. `key` has the
 -- highest token of the namespace, and a bound up to which others may have been handed out since.
 -- The second result is the new bound, `ahead` µs after the clock. The third one says whether clients of the first
--- release may be in use. That is so for an hour after `older` was set, or after a first use of the namespace that found
--- a trace of them, or too many keys to be sure.
-local function next_token(key, last, ahead, older)
+-- release may be in use. That is so for an hour after `older` was set. It is also so after a first use of the
+-- namespace, if the client has `met` them before, or if the database has a trace of them or too many keys to be sure.
+local function next_token(key, last, ahead, older, met)
   local highest, bound, old_until = string.match(call('GET', key) or '', '^(%d+) ?(%d*) ?(%d*)$')
   local clock = time[1] * 1000000 + time[2]
   highest, last = tonumber(highest) or 0, tonumber(last) or 0
   bound, old_until = tonumber(bound) or highest, tonumber(old_until)
   if not old_until then
     local page = redis.pcall('SCAN', '0', 'MATCH', 'holdfast:{*:*:*}:t', 'COUNT', '1000')
-    older = older or page[1] ~= '0'
+    older = older or met or page[1] ~= '0'
     for _, name in ipairs(page[2] or {}) do
-      older = older or string.sub(call('GET', name) or ' ', -1) ~= ' '
+      older = older or is_trace(redis.pcall('GET', name))  -- which fails for a key that this user may not read
     end
     old_until = 0
   end
@@ -260,6 +265,8 @@ local function status(s, id, token, admitted, rank)
 end
 """
 
+# An eleventh argument says that the client has met the first release. It is 2 for an exclusive lock that has to go to
+# `lock_scripts` if it is free and the first release is gone.
 ENTER = Script(
     LAYOUT_LINE,
     _COMMON,
@@ -269,7 +276,7 @@ local id, nowait, weight, ttl, capacity = ARGV[1], ARGV[2], tonumber(ARGV[3]), t
 local s, claim, layout = fetch(0, id)
 if layout then return 'L ' .. layout end
 if call('EXISTS', KEYS[6]) == 1 then return publish('5 0 0 -1') end
-local resizable = ARGV[10]  -- set for a semaphore
+local resizable = ARGV[10] == '1'
 if s and s.capacity ~= capacity and not resizable then return publish('C ' .. s.capacity) end
 if claim then
   return publish(status(s, id, unpack(claim), call('ZSCORE', s.a, id)))
@@ -284,7 +291,8 @@ if nowait == '1' and not fits then
   return publish('3 0 0 -1')
 end
 local last = call('GET', s.t)
-local text, _, older = next_token(KEYS[7], last, 0, last and string.sub(last, -1) ~= ' ')
+local text, _, older = next_token(KEYS[7], last, 0, is_trace(last), ARGV[11])
+if ARGV[11] == '2' and s.admitted + s.waiting == 0 and not older then return publish('L ' .. LAYOUT .. '.1') end
 local token = tonumber(text)
 s.last, s.longest = math.max(s.last, now + ttl), math.max(s.longest, ttl)
 if s.waiting == 0 then s.capacity = capacity end

@@ -1,0 +1,98 @@
+"""An exclusive lock on Redis decides as the reference engine does while leases and tombstones expire.
+
+The scripts read the time from a key here, so that the test can turn the clock.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import random
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+pytest.importorskip("redis")
+
+from holdfast.contract import TOMBSTONE_S
+from holdfast.engines.memory import MemoryEngine
+from holdfast.engines.redis import lock_scripts, locks
+from holdfast.engines.redis.engine import RedisEngine
+from holdfast.engines.redis.scripts import Script
+from holdfast.lab.servers.redis import RedisServer
+from holdfast.model import Claim, State, Turnstile
+
+LOCKS, STEPS = 60, 40
+TTLS_S = (100.0, 100.0, 100.0, 250.0)
+PAUSES_S = (*[0.001] * 12, 3.7, 11.3, 61.7, TOMBSTONE_S + 0.3)
+
+
+class Both:
+    """The Redis engine and the reference engine, with one clock."""
+
+    def __init__(self, server: RedisServer) -> None:
+        self.now_s = 1.8e9
+        self.server = server
+        self.engines: list[Any] = [MemoryEngine(lambda: self.now_s), RedisEngine(server.url)]
+        self.links = [engine.blocking_link() for engine in self.engines]
+
+    def wait(self, seconds: float) -> None:
+        self.now_s += seconds
+        self.server.command("MSET", "s", f"{self.now_s // 1:.0f}", "us", f"{self.now_s % 1 * 1e6 // 1:.0f}")
+
+    def ask(self, operation: str, *arguments: Any) -> list[Any]:
+        requests = [getattr(engine, operation)(*arguments) for engine in self.engines]
+        if operation == "renew":
+            requests = [next(iter(batches)) for batches in requests]
+        return [link.call(request, 30.0) for link, request in zip(self.links, requests, strict=True)]
+
+
+@pytest.fixture
+def both(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Both]:
+    for name, script in list(vars(lock_scripts).items()):
+        if isinstance(script, Script):
+            source = script.source.decode().replace("call('TIME')", "call('MGET', 's', 'us')")
+            monkeypatch.setattr(lock_scripts, name, Script(source))
+    with RedisServer(tmp_path) as server:
+        both = Both(server)
+        monkeypatch.setattr(locks, "now", lambda: both.now_s)
+        with contextlib.closing(both.links[1]):
+            yield both
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_the_same_claims_hold_and_wait(both: Both, seed: int) -> None:
+    rng = random.Random(seed)
+    for number in range(LOCKS):
+        lock = Turnstile("lock", f"lock {number}", 1)
+        claims: list[Claim] = []
+        tokens: dict[int, int] = {}
+        for step in range(STEPS):
+            both.wait(rng.choice(PAUSES_S))
+            operation = rng.choice(("enter", "enter", "enter", "leave", "leave", "renew", "renew", "look"))
+            if not claims or rng.random() < (0.8 if operation == "enter" else 0.15):
+                claims.append(Claim(f"c{step}", 1, rng.choice(TTLS_S), ""))
+                claim = claims[-1]
+            else:
+                claim = rng.choice(claims[-5:])
+            if operation == "enter":
+                expected, found = both.ask("enter", lock, claim, rng.random() < 0.2)
+                assert found.state is expected.state
+                if found.state in (State.ADMITTED, State.WAITING):
+                    assert tokens.setdefault(expected.token, found.token) == found.token
+            elif operation == "leave":
+                # Redis may answer that a claim was there whose lease has ended, if nobody has noticed that yet.
+                expected, found = both.ask("leave", lock, claim.id, rng.random() < 0.3)
+                assert found >= expected
+                if found != expected:  # then only the reference has a tombstone
+                    claims.remove(claim)
+            elif operation == "renew":
+                expected, found = both.ask("renew", [(lock, claim)])
+                assert found[claim.id].state is expected[claim.id].state
+            else:
+                expected, found = ([(one.id, one.admitted) for one in seen.claims] for seen in both.ask("look", lock))
+                assert found == expected
+        in_order = [tokens[token] for token in sorted(tokens)]
+        assert in_order == sorted(set(in_order))
