@@ -26,6 +26,7 @@ BLUE, ORANGE, GREEN, PINK, _, RED, _ = PALETTE[:7]
 def pictures() -> dict[str, str]:
     """Return all pictures as SVG, by their file names below docs/."""
     return {
+        "pictures/lease-life.svg": lease_life(),
         "pictures/lease.svg": lease(),
         "pictures/fencing.svg": fencing(),
         "pictures/hand-over.svg": hand_over(),
@@ -70,6 +71,25 @@ STORY = (
     Span(1, 6.9, 8.3, "goes on", A),
     Span(3, 4.3, 9.2, "works", B),
 )
+
+
+def lease_life() -> str:
+    spans = (
+        Span(0, 0, 1.4, "waits", ""),
+        Span(0, 1.4, 5.5, "HELD", A),
+        Span(0, 5.5, 7.5, "UNSURE", PINK),
+        Span(0, 7.5, 10, "LOST", RED),
+        Span(1, 1.4, 4.5, "A has the lock", A),
+        Span(1, 4.5, 7.6, "A has it for ttl_s after its last renewal", A),
+        Span(1, 7.6, 10, "B has the lock", B),
+        Span(2, 3, 7.6, "waits", ""),
+        Span(2, 7.6, 10, "HELD", B),
+    )
+    renewals = (
+        *(Write(at, 0, "renews", A) for at in (2.4, 3.45, 4.5)),
+        Write(5.5, 0, "renewals fail", RED),
+    )
+    return timeline("The life of a lease", spans, renewals, ("worker A", "the engine", "worker B"), 1)
 
 
 def lease() -> str:
@@ -148,7 +168,7 @@ ASKS = (
 
 
 def waiting() -> str:
-    title = "What a waiter sends until the lock is its own"
+    title = "What a waiter sends until it gets the lock"
     canvas = Canvas(title, "A busy wait asks all the time, a poll now and then and late, a queue once")
     canvas.text(40, 46, title, "title")
     left, second = 140.0, 78.0
@@ -157,7 +177,7 @@ def waiting() -> str:
     canvas.bar(left, 107, 6 * second, 5, f'fill="{A}"')
     canvas.text(left + 8, 97, "has the lock", "small")
     canvas.bar(left + 6 * second, 76, 1.5, 238, 'class="was"')
-    canvas.text(left + 6 * second + 8, 97, "lets go", "small")
+    canvas.text(left + 6 * second + 8, 97, "releases it", "small")
     for row, (name, asks, enters) in enumerate(ASKS):
         y = 138.0 + row * 62
         canvas.text(40, y + 23, name)
@@ -231,7 +251,7 @@ def ring() -> str:
     _circle(canvas, (240, 250), before, dict.fromkeys(keys, "small"))
     _circle(canvas, (720, 250), after, {key: "" if key in moved else "small soft" for key in keys})
     canvas.text(240, 440, f"three nodes, {POINTS} points each", "soft", "middle")
-    canvas.text(720, 440, f"{fourth} came: {len(moved)} of {len(keys)} keys move, all to it", "soft", "middle")
+    canvas.text(720, 440, f"{fourth} joins: {len(moved)} of {len(keys)} keys move, all to it", "soft", "middle")
     return canvas.svg(464)
 
 
