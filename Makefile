@@ -32,7 +32,7 @@ PYTEST   = $(BIN)/python -m pytest -n 5 $(NO_SKIPS)
 # The tests start hundreds of processes: without compiled files, each would compile all of holdfast anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv demo test long test-all test-newest test-lowest test-servers sanitize servers blocking check bench bench-placement bench-fleet bench-store sim storm soak pictures evidence report dist docs clean
+.PHONY: help venv demo test long test-all test-newest test-lowest test-servers sanitize servers blocking reference check bench bench-placement bench-fleet bench-store sim storm soak pictures evidence report dist docs clean
 .NOTPARALLEL:
 
 help: ## this list
@@ -79,8 +79,12 @@ servers: ## install the servers that tests start by themselves (their services s
 blocking: $(VENV)/.ready-check ## write the blocking API from the asyncio API
 	@$(BIN)/python -m tools.unasync
 
+reference: $(VENV)/.ready-check ## write docs/reference from the docstrings and help texts
+	@$(BIN)/python -m tools.reference
+
 check: $(VENV)/.ready-check ## style and format of all code, types of src, fresh generated files: ruff, mypy, pyright
 	$(BIN)/python -m tools.unasync --check
+	$(BIN)/python -m tools.reference --check
 	$(BIN)/ruff check $(CODE)
 	$(BIN)/ruff format --check $(CODE)
 	$(BIN)/mypy
@@ -110,7 +114,7 @@ soak: $(VENV)/.ready-test ## half an hour of locks held, names, timeouts, client
 pictures: $(VENV)/.ready-test ## the console's pictures in docs/status.md, by its test in a real browser
 	@HOLDFAST_PICTURES=docs/pictures $(BIN)/python -m pytest -q tests/live/test_console_browser.py
 
-evidence: $(VENV)/.ready-test ## simulator and storms, all of them; adds to docs/evidence (SEEDS=1-20000 MINUTES=10)
+evidence: $(VENV)/.ready-test ## simulator and storms, all of them; adds to docs/project/evidence (SEEDS=1-20000 MINUTES=10)
 	@$(BIN)/python -m tools.evidence --seeds '$(SEEDS)' --minutes '$(MINUTES)'
 
 report: $(VENV)/.ready-test ## a short storm and what came of it as one HTML page, with a picture of that (ENGINE=redis STORM_ARGS=…)

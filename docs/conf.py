@@ -6,22 +6,16 @@ whose pattern has it.
 
 from __future__ import annotations
 
-import importlib
-import inspect
-import re
 import shutil
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import Any
 
-import click
 from sphinx.application import Sphinx
 
 import holdfast
-from holdfast.cli.main import holdfast as command
 
 PARTS = {
-    "Start": ["docs/tutorial", "docs/choosing", "docs/index", "README.*"],
+    "Start": ["docs/tutorial", "docs/choosing", "docs/index"],
     "Tasks": [],  # what no other part has
     "Operations": [
         *("docs/connecting", "docs/redis", "docs/postgres", "docs/etcd-zookeeper", "docs/sqlite"),
@@ -30,6 +24,7 @@ PARTS = {
     "Code": ["docs/integrations/*", "docs/errors", "docs/testing", "docs/migrating"],
     "Reference": ["docs/reference/*"],
     "Measured": ["docs/measured/*"],
+    "中文": ["README.zh", "docs/zh/*"],
     "For contributors": ["docs/project/*", "[A-Z]*", "tests/*"],
 }
 
@@ -40,8 +35,7 @@ version = release = holdfast.__version__
 root_doc = "README"
 include_patterns = ["*.md", "docs/**.md", "tests/**/README.md"]
 exclude_patterns = [".*", "bench", "build", "dist", "examples", "src"]  # not even walked through
-extensions = ["myst_parser", "sphinx.ext.autodoc"]
-suppress_warnings = ["ref.python"]  # a name that both APIs have: the nearer one is meant
+extensions = ["myst_parser"]
 
 html_theme = "furo"
 html_title = "holdfast"
@@ -52,12 +46,6 @@ html_css_files = ["site.css"]
 
 myst_heading_anchors = 4
 smartquotes = False
-default_role = "py:obj"
-autodoc_default_options = {"exclude-members": "session"}
-autodoc_member_order = "bysource"
-autodoc_typehints_format = "short"
-autodoc_preserve_defaults = True
-python_use_unqualified_type_names = True
 
 
 def list_pages(app: Sphinx, name: str, source: list[str]) -> None:
@@ -69,56 +57,12 @@ def list_pages(app: Sphinx, name: str, source: list[str]) -> None:
     for part, patterns in PARTS.items():
         parts[part] = [page for pattern in patterns for page in left if fnmatchcase(page, pattern)]
         left = [page for page in left if page not in parts[part]]
-    parts["Topics"] = left
+    parts["Tasks"] = left
     for part, pages in parts.items():
         if pages:
             source[0] += "\n".join(
                 ["\n\n```{toctree}", ":hidden:", ":titlesonly:", f":caption: {part}", *pages, "```\n"]
             )
-
-
-def add_command_help(app: Sphinx, name: str, source: list[str]) -> None:
-    """Write the help texts of `holdfast` and all its commands into their reference page."""
-    if name != "docs/reference/command":
-        return
-
-    def add_help(command: click.Command, context: click.Context, level: int) -> None:
-        context.max_content_width = context.terminal_width = 100
-        source[0] += f"\n{'#' * level} {context.command_path}\n\n```text\n{command.get_help(context)}\n```\n"
-        if isinstance(command, click.Group):
-            for verb in command.list_commands(context):
-                inner = command.get_command(context, verb)
-                assert inner is not None
-                add_help(inner, click.Context(inner, context, verb), min(level + 1, 3))
-
-    add_help(command, click.Context(command, info_name="holdfast"), 2)
-
-
-def edit_docstring(app: Sphinx, what: str, name: str, it: Any, options: Any, lines: list[str]) -> None:
-    """Drop a docstring of `holdfast.aio` that only repeats the one of `holdfast.sync`, and turn names into links."""
-    api, _, path = name.removeprefix("holdfast.").partition(".")
-    if name == "holdfast.aio":
-        lines.clear()  # this text is for developers of holdfast
-    elif api == "aio":
-        home = "holdfast.store.client.blocking" if path.startswith("ShardedStore") else "holdfast.sync"
-        twin: Any = importlib.import_module(home)
-        for part in path.split("."):
-            twin = getattr(twin, part, None)
-        if inspect.getdoc(twin) == inspect.getdoc(it):
-            lines[:] = [""]
-    lines[:] = [re.sub(r"(?<!`)`([A-Za-z_][\w.]*)`(?!`)", r"`.\1`", line) for line in lines]
-
-
-def hide_constructor(
-    app: Sphinx, what: str, name: str, it: Any, options: Any, signature: str | None, returns: str | None
-) -> tuple[str, None] | None:
-    """Hide the arguments of classes that users do not create themselves, because a client creates them."""
-    made = (
-        what == "class"
-        and name.startswith(("holdfast.sync.", "holdfast.aio."))
-        and not name.endswith(("Both", "Store"))
-    )
-    return ("", None) if made else None
 
 
 def open_with_readme(app: Sphinx, failure: Exception | None) -> None:
@@ -128,7 +72,4 @@ def open_with_readme(app: Sphinx, failure: Exception | None) -> None:
 
 def setup(app: Sphinx) -> None:
     app.connect("source-read", list_pages)
-    app.connect("source-read", add_command_help)
-    app.connect("autodoc-process-docstring", edit_docstring)
-    app.connect("autodoc-process-signature", hide_constructor)
     app.connect("build-finished", open_with_readme)

@@ -1,0 +1,56 @@
+"""The generated reference has every public name. `make check`, and no test, says whether docs/reference is fresh."""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+from pathlib import Path
+
+import pytest
+
+import holdfast
+from holdfast import aio, hooks, placement, sync, testing
+from holdfast.cli.main import VERBS
+from tools.reference import api, pages
+from tools.reference.__main__ import main
+
+
+@pytest.fixture(scope="module")
+def text() -> str:
+    return "\n".join(pages.written().values())
+
+
+def test_every_exported_name_and_every_verb_has_a_section(text: str) -> None:
+    public = {
+        f"{module.__name__}.{name}"
+        for module in (holdfast, aio, sync, hooks, placement, testing)
+        for name in module.__all__
+        if module in (holdfast, aio) or name not in holdfast.__all__
+    } - {"holdfast.aio", "holdfast.testing"}
+    public |= {f"holdfast {verb}" for verb in VERBS}
+    assert {name for name in public if f"## `{name}`\n" not in text} == set()
+
+
+@pytest.mark.parametrize("path", ["holdfast.sync.Client", "holdfast.sync.Lease", "holdfast.ShardedStore"])
+def test_a_class_has_the_methods_that_python_finds_also_inherited_ones(path: str) -> None:
+    module, _, name = path.rpartition(".")
+    kind = getattr(importlib.import_module(module), name)
+    found = inspect.getmembers(kind, lambda member: inspect.isfunction(member) or isinstance(member, property))
+    assert {name for name, _ in found if name[0] != "_"} <= set(api.public_members(pages.definition(path)))
+
+
+def test_a_signature_is_that_of_the_source() -> None:
+    assert api.signature(pages.definition("holdfast.testing.client")) == (
+        "client(*, patience_s: float = 5.0, hooks: Sequence[Hook] = ()) -> FakeClient"
+    )
+
+
+def test_an_example_in_a_docstring_is_fenced() -> None:
+    assert api.markdown("Use ``x``:\n\n    a\n\n      b\n\nDone.") == "Use `x`:\n\n```text\na\n\n  b\n```\n\nDone."
+
+
+def test_the_check_finds_a_page_that_is_missing_or_changed(tmp_path: Path) -> None:
+    assert main(tmp_path, check=True) == 1
+    assert main(tmp_path, check=False) == main(tmp_path, check=True) == 0
+    (tmp_path / "store.md").write_text("changed")
+    assert main(tmp_path, check=True) == 1

@@ -1,0 +1,157 @@
+"""Which names are on which page of the reference.
+
+Names are given from ``holdfast`` on, as ``module: name name``. A ``*`` marks a class that users get from a call and do
+not create, so that its constructor is left out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from . import api, command
+from .source import Definition, find
+
+TITLES = {
+    "locks.md": "Locks, elections and partitions",
+    "placement.md": "Placement",
+    "store.md": "The store",
+    "integrations.md": "Frameworks, hooks, tests and engines",
+    "command.md": "The command",
+}
+
+SECTIONS = {
+    "locks.md": {
+        "Clients": [": connect", "sync: Client* whoami", "contract: Capabilities*"],
+        "Locks": [
+            "sync: Lock* RWLock* Lease* StickyLease*",
+            "core.locks.options: LockOptions*",
+            "sync.rate_limit: RateLimit*",
+            ": Queue Adaptive Backoff Poll Spin Both DistributedLock",
+        ],
+        "Cells and fencing": [
+            "sync: Cell* OpenCell*",
+            ": Change",
+            "model: CellSnapshot*",
+            "fence: row sql redis token_of",
+        ],
+        "Elections": [
+            "sync: Election* Leadership*",
+            "core.election: Leader* Candidate*",
+            "core.changes: FailoverChange*",
+        ],
+        "Groups": ["sync: Group* Health*", "core.groups.roster: Member* MemberEvent*"],
+        "Partitions": [
+            "sync: Partitions* Share* PartitionLease*",
+            "core.partitions.membership: Participant*",
+            "core.partitions.assignment: Assignment*",
+        ],
+        "Errors": [": HoldfastError AcquireTimeout LeaseLost StaleToken Unavailable OutcomeUnknown Unsupported Misuse"],
+        "asyncio and trio": [
+            "aio: connect Client Lock RWLock Lease StickyLease Both Cell OpenCell Election Leadership",
+            "aio: Group Health Partitions Share PartitionLease",
+            "aio.rate_limit: RateLimit",
+        ],
+    },
+    "placement.md": {
+        "Algorithms": [
+            "placement: Placement*",
+            ": Node HashRing Rendezvous Jump Maglev MultiProbe Anchor Choose BoundedLoads ConsistentHash",
+        ],
+        "Compatible with other programs": [
+            "placement: ketama_libmemcached ketama_twemproxy envoy_ring_hash envoy_maglev Ketama EnvoyRing"
+        ],
+        "Functions": ["placement: ALGORITHMS make from_dict hash_key kernel", "placement.nodes_file: load"],
+        "Plans": ["placement.plan: Plan* Step* RangeStep* KeyStep*"],
+    },
+    "store.md": {
+        "Data": [
+            ": ShardedStore Server",
+            "aio: ShardedStore",
+            "store.client.operations: Entry* Version*",
+            "store.client.bulk: StoredItem Restored*",
+        ],
+        "Administration": [
+            "store.client.admin: StoreAdmin PlannedChange* StoreStatus* NodeStatus*",
+            "store.data.map: StoreMap*",
+        ],
+    },
+    "integrations.md": {
+        "Frameworks": [
+            "integrations.django: lock_until_commit",
+            "integrations.django.cache: ShardedCache*",
+            "integrations.celery: locked current_lease",
+            "integrations.celery_beat: LeaderScheduler*",
+            "integrations.apscheduler: LeaderOnly",
+            "integrations.starlette: lifespan client exception_handlers",
+            "integrations.sqlalchemy: Fenced execute_fenced",
+        ],
+        "Hooks": ["hooks: log_events prometheus opentelemetry Hook Event* KINDS ENDS NOT_HELD"],
+        "Tests": [
+            "testing: client aio_client",
+            "testing.threads: FakeClient* Clock*",
+            "testing.engine: ScriptedEngine*",
+        ],
+        "Engines": [
+            "engines.postgres: Postgres",
+            "engines.document.stores.mongodb: MongoStore",
+            "engines.document.stores.dynamodb: DynamoStore",
+            "engines.document.stores.s3: S3Store",
+            "engines.document.stores.kubernetes: KubernetesStore",
+            "engines.document: DocumentStore Document Throttled",
+        ],
+    },
+}
+
+ONLY = {
+    "Clock": ["now", "advance"],
+    "ScriptedEngine": ["unavailable", "available"],
+    "StoreMap": ["name", "nodes", "replicas", "write", "read", "partitions", "epoch", "strict", "moving", "partition"],
+    **{name: [] for name in ("LeaderScheduler", "Postgres", "MongoStore", "DynamoStore", "S3Store", "KubernetesStore")},
+}
+"""The members to list, for classes whose other members only holdfast or a framework calls."""
+
+INTRODUCTIONS = {
+    "asyncio and trio": "`holdfast.aio` has the same names as the blocking API. Write `async with` for `with`, and "
+    "`async for` for `for`."
+}
+
+
+def definition(path: str) -> Definition:
+    """Return the definition of ``path``. Raises `LookupError` if there is none."""
+    found = find(path.rstrip("*"))
+    if found is None:
+        raise LookupError(f"{path} is not defined in the source: correct it in tools/reference/pages.py")
+    return found
+
+
+def paths(lines: list[str]) -> Iterator[str]:
+    """Yield the full names in the lines of a section."""
+    for line in lines:
+        module, _, names = line.partition(": ")
+        yield from (".".join(filter(None, ["holdfast", module, name])) for name in names.split())
+
+
+def describe(path: str, listed: list[Definition]) -> str:
+    """Return the section about one name. A class of the asyncio API is compared with its blocking twin."""
+    one, title = definition(path), path.rstrip("*")
+    if path.startswith("holdfast.aio.") and one.name[0].isupper():
+        twin = find(path.replace(".aio.", ".sync.")) or definition(path.replace(".aio.", "."))
+        return api.differences(title, one, twin)
+    return api.describe(title, one, listed, constructor=path == title, only=ONLY.get(one.name))
+
+
+def written() -> dict[str, str]:
+    """Return the text of each page by its file name."""
+    listed = [definition(path) for page in SECTIONS.values() for lines in page.values() for path in paths(lines)]
+    bodies = {"command.md": list(command.sections())}
+    for name, sections in SECTIONS.items():
+        bodies[name] = []
+        for heading, lines in sections.items():
+            bodies[name] += filter(None, [f"## {heading}", INTRODUCTIONS.get(heading)])
+            bodies[name] += (describe(path, listed) for path in paths(lines))
+    pages: dict[str, str] = {}
+    for name, title in TITLES.items():
+        links = " · ".join(f"[{text}]({other})" for other, text in TITLES.items() if other != name)
+        head = [f"# Reference: {title}", "<!-- Written from the source by `make reference`. -->", f"See also: {links}"]
+        pages[name] = "\n\n".join([*head, *bodies[name]]) + "\n"
+    return pages
