@@ -48,6 +48,13 @@ def found(access: Access, prefix: bytes = b"") -> list[bytes]:
     return keys
 
 
+def put_on_quorums(nodes: Nodes, map: StoreMap, keys: list[str], value: bytes | None, counter: int) -> None:
+    """Write each key to as few of its nodes as an acknowledged write needs, and not always to the same ones."""
+    for number, key in enumerate(keys):
+        names = map.sets(map.partition(key))[0]
+        put(nodes, map, key, value, counter, *(names[(number + step) % len(names)] for step in range(map.write)))
+
+
 def after(nodes: Nodes, scans: int, event: Any) -> None:
     """Let something happen before a node gets the request for a certain page."""
     left = [scans]
@@ -72,14 +79,31 @@ def test_each_key_comes_once(nodes: Nodes, numbers: dict[str, int]) -> None:
 
 def test_a_key_that_only_a_write_quorum_has_is_found_wherever_it_is(nodes: Nodes) -> None:
     access = access_to(nodes)
-    for number, key in enumerate(KEYS):
-        names = access.map.sets(access.map.partition(key))[0]
-        put(nodes, access.map, f"{key} new", b"v", 1000, *(name for name in names if name != names[number % 3]))
-    assert len(found(access, b"k")) == len(set(found(access))) >= len(KEYS)
+    new = [f"new {key}" for key in KEYS]
+    put_on_quorums(nodes, access.map, new, b"v", 1000)
+    assert sorted(found(access, b"new")) == sorted(map(str.encode, new))
+
+
+@pytest.mark.parametrize(
+    "numbers", [{}, {"replicas": 2, "write": 1, "read": 1}, {"replicas": 5, "write": 3, "read": 3}]
+)
+def test_the_newest_record_decides_though_a_node_has_missed_it(nodes: Nodes, numbers: dict[str, int]) -> None:
+    access = access_to(nodes, **numbers)
+    put_on_quorums(nodes, access.map, KEYS, None, 1000)
+    assert found(access) == [], "some nodes have missed the deletions"
     for key in KEYS:
-        placed = access.map.sets(access.map.partition(f"{key} new"))[0]
-        if sum(nodes.record(name, access.map, f"{key} new").value is not None for name in placed) >= 2:
-            assert f"{key} new".encode() in found(access, key.encode())
+        put(nodes, access.map, key, None, 1001)
+    put_on_quorums(nodes, access.map, KEYS, b"again", 1002)
+    assert sorted(found(access)) == sorted(map(str.encode, KEYS)), "some nodes still have the tombstones"
+
+
+@pytest.mark.parametrize("scans", range(2, 20, 3))
+def test_keys_are_counted_once_though_nodes_are_repaired_meanwhile(nodes: Nodes, scans: int) -> None:
+    access = access_to(nodes)
+    new = [f"new {key}" for key in KEYS]
+    put_on_quorums(nodes, access.map, new, b"v", 1000)
+    after(nodes, scans, lambda: [put(nodes, access.map, key, b"v", 1000) for key in new])
+    assert drive(bulk.count_keys(access, b"new")) == len(new)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("numbers", [{}, {"replicas": 2, "write": 1, "read": 1}])

@@ -189,9 +189,9 @@ class ShardedStore(StoreBase):
     def scan(self, prefix: Key = b"") -> Iterator[bytes]:
         """Return an iterator over the keys that begin with ``prefix``, in no particular order.
 
-        The keys are read page by page, so the store can be used meanwhile, and the memory does not depend on their
-        number. Keys that are written or deleted meanwhile may be missing or not. If a server fails meanwhile, some keys
-        may come twice.
+        The keys are read page by page, so the store can be used meanwhile, and only keys on which the servers
+        differ are kept in memory. Keys that are written or deleted meanwhile may be missing or not. If a server fails
+        meanwhile, some keys may come twice.
         """
         return self._scan(prefix_of(prefix))
 

@@ -1,9 +1,12 @@
 """Goes through the keys of a store page by page, while the store is in use.
 
 Each acknowledged write is on some of the nodes of its partition, so the scan reads so many of them that it cannot miss
-one. Only in a cache it goes on with fewer. The nodes are read one after the other. A key that a later one has, too,
-is left to that one, so each key comes once. If a node fails meanwhile, or the data of a partition move away from it,
-that partition is read again from the others, and its keys may come twice.
+one. Only in a cache it goes on with fewer. The nodes are read one after the other, and the keys of each page are looked
+up on the nodes that come later. A key on which they all agree is left to the last of them, so each key comes once. If
+they differ, the newest record decides at once, and the key is remembered and skipped on the later nodes.
+
+If a node fails meanwhile, or the data of a partition move away from it, that partition is read again from the others,
+and its keys may come twice.
 """
 
 from __future__ import annotations
@@ -15,7 +18,7 @@ from typing import Any, NamedTuple, Protocol
 from ...errors import Misuse, OutcomeUnknown, Unavailable
 from ..data import marker as markers
 from ..data.map import StoreMap
-from ..data.record import NONE, Record, RecordKey
+from ..data.record import Record, RecordKey
 from ..data.requests import FetchNewMap, NodeRequests, Operation, ReadRecords, RecordsReply, ScanRecords, ScanReply
 from ..maintenance.sending import checked, send_all
 from ..protocol.copies import COPIED
@@ -61,6 +64,7 @@ class KeyScan:
         self._failed: dict[str, Exception] = {}
         self._reads: list[tuple[str, set[int]]] = []  # the nodes that are still to be read, and for which partitions
         self._cursor = 0
+        self._decided: set[RecordKey] = set()  # keys on which the nodes differed, and that later nodes must skip
         self._plan(range(self._map.partitions))
 
     @property
@@ -76,7 +80,7 @@ class KeyScan:
             found = {
                 key: head
                 for key, head in page.records
-                if key.partition in partitions and key.key.startswith(self._prefix)
+                if key.partition in partitions and key.key.startswith(self._prefix) and key not in self._decided
             }
             later = yield from self._found_later(found)
         except NodeFailed as error:
@@ -87,9 +91,21 @@ class KeyScan:
         self._cursor = page.cursor
         if not page.cursor:
             self._reads.pop(0)
-        now_ms = self._context.now_ms()
-        live = [key for key, head in found.items() if key not in later and head.value_at(now_ms) is not None]
-        return KeyPage([key for key in live if found[key].stamp.writer == COPIED] if self._copied else live)
+        return KeyPage(self._listed(found, later))
+
+    def _listed(self, found: Mapping[RecordKey, Record], later: Mapping[RecordKey, list[Record]]) -> list[RecordKey]:
+        """Return the keys of a page that have a value, except for keys that a later node will list."""
+        now_ms, keys = self._context.now_ms(), list[RecordKey]()
+        for key, head in found.items():
+            newest = head
+            if others := later.get(key):
+                if all(other.stamp == head.stamp for other in others):
+                    continue
+                newest = max(head, *others, key=lambda record: record.stamp)
+                self._decided.add(key)
+            if newest.value_at(now_ms) is not None and (not self._copied or newest.stamp.writer == COPIED):
+                keys.append(key)
+        return keys
 
     # -- which nodes to read
 
@@ -117,6 +133,7 @@ class KeyScan:
         self._reads = [read for read in self._reads if read[1]]
         if not self._reads or self._reads[0] is not first:
             self._cursor = 0
+        self._decided = {key for key in self._decided if key.partition not in partitions}
         self._plan(partitions)
         return partitions
 
@@ -148,18 +165,20 @@ class KeyScan:
                 raise NodeFailed(name, f"node {name} has the later epoch {epoch}")
         return page  # type: ignore[no-any-return]
 
-    def _found_later(self, found: Mapping[RecordKey, Record]) -> Operation[set[RecordKey]]:
+    def _found_later(self, found: Mapping[RecordKey, Record]) -> Operation[dict[RecordKey, list[Record]]]:
+        """Return the records of these keys on the nodes that the scan will read later."""
         asked: defaultdict[str, list[RecordKey]] = defaultdict(list)
         for name, partitions in self._reads[1:]:
             keys = [key for key in found if key.partition in partitions]
             if keys:
                 asked[name] += keys
         answers = yield from ask({name: (ReadRecords(keys, heads=True),) for name, keys in asked.items()})
-        later: set[RecordKey] = set()
+        later: dict[RecordKey, list[Record]] = {}
         for name, keys in asked.items():
             (reply,) = self._replies(name, answers[name])
             self._epoch(name, reply)
-            later.update(key for key, head in zip(keys, reply.records, strict=True) if head.stamp != NONE)
+            for key, head in zip(keys, reply.records, strict=True):
+                later.setdefault(key, []).append(head)
         return later
 
     def _replies(self, name: str, answer: Any) -> Sequence[Any]:

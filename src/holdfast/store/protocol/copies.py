@@ -43,19 +43,23 @@ def copy_in(
     found = yield from run.read([key for key, _, _ in copies])
     now_ms = run.context.wall_ms()
     outcomes: list[str] = []
-    written: list[int] = []
+    sent: list[int] = []
     records: list[tuple[RecordKey, Record]] = []
     for index, ((key, value, expires_ms), present) in enumerate(zip(copies, found, strict=True)):
         newest = max(present.values(), key=lambda record: record.stamp)
         outcomes.append(_decide(newest, value, expires_ms, rules, now_ms))
         if outcomes[-1] == WRITTEN:
             highest = highest_stamp(present.values())
-            written.append(index)
+            sent.append(index)
             stamp = WriteStamp(highest.token, highest.counter + 1, COPIED)
             records.append((key, Record(stamp, value, now_ms if value is None else expires_ms)))
+        elif any(record.stamp != newest.stamp for record in present.values()):
+            # An interrupted write may have reached only this node, so complete it as a read does.
+            sent.append(index)
+            records.append((key, newest))
     if records and not rules.dry:
-        for index, votes in zip(written, (yield from run.write(records)), strict=True):
-            if votes.overtaken or not votes.won:
+        for index, votes in zip(sent, (yield from run.write(records)), strict=True):
+            if outcomes[index] == WRITTEN and (votes.overtaken or not votes.won):
                 outcomes[index] = KEPT  # a client has written the key meanwhile
     return outcomes
 
