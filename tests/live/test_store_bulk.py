@@ -103,12 +103,21 @@ def test_what_is_exported_can_be_restored_with_its_lifetimes(new_store: Callable
     assert other.get("user:0002") == b"<user:0002>"
 
 
+def test_an_export_can_be_passed_to_restore_as_it_is(new_store: Callable[..., Any]) -> None:
+    store, other = new_store(), new_store(name="other")
+    store.set_many(dict.fromkeys(KEYS, b"v"))
+    assert other.restore(getattr(store, "_inner", store).export()) == Restored(written=len(KEYS))
+    assert other.keys() == KEYS
+
+
 def test_items_can_come_from_anywhere(new_store: Callable[..., Any]) -> None:
     store = new_store()
     later = wall() + 600
     items = [("a", b"1"), (b"b", b"2", None), StoredItem(b"c", b"3", later), ("d", b"4", 7.0), ("a", b"last")]
     assert store.restore(iter(items)) == Restored(written=3, expired=1)
     assert store.get_many(["a", "b", "c", "d"]) == {"a": b"last", "b": b"2", "c": b"3"}
+    assert store.restore([("e", b"5", 0), ("f", b"6", -1.0), ("g", b"7", 1e18)]) == Restored(written=1, expired=2)
+    assert store.get_many(["e", "f", "g"]) == {"g": b"7"}
     for wrong in (["a"], [("a", b"1", "soon")], [("a", "text")], [b"ab"]):
         with pytest.raises(Misuse):
             store.restore(wrong)

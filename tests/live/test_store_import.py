@@ -7,6 +7,7 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ import holdfast
 from holdfast.clock import wall
 from holdfast.errors import Misuse, Unavailable
 from holdfast.lab.servers.redis import RedisServer
+from holdfast.lab.servers.redis_deployments import RedisCluster
 from holdfast.store.client import dump
 from holdfast.store.client.bulk import Restored, StoredItem
 from holdfast.store.client.importing import import_redis
@@ -134,8 +136,31 @@ def test_what_changes_meanwhile_is_copied_again_and_what_the_store_wrote_stays(
     old.delete("k5", "k2")
     assert import_redis(store, source).first.kept == 1
     assert store.get_many(["k2", "k3", "k4", "k5"]) == {"k2": b"new", "k3": b"old", "k5": b"old"}
-    assert import_redis(store, source, delete=True).deleted == 2
-    assert store.get_many(["k2", "k3", "k4", "k5"]) == {"k2": b"new"}
+    old.delete("k6")
+    old.rpush("k6", b"no string any more")
+    assert import_redis(store, source, delete=True, dry_run=True).deleted == 3
+    assert import_redis(store, source, delete=True).deleted == 3
+    assert store.get_many(["k2", "k3", "k4", "k5", "k6"]) == {"k2": b"new"}
+
+
+@pytest.mark.slow
+def test_keys_in_other_databases_and_on_other_servers_of_a_cluster_are_pointed_out(
+    old: Any, source: RedisSource, tmp_path: Path
+) -> None:
+    old.mset({"here": b"v", "there": b"v"})
+    assert source.unread() == []
+    old.move("there", 2)
+    assert source.unread() == ["database 2 has 1 keys; to import them, end the URL with /2"]
+    with RedisCluster(tmp_path, replicas=False) as cluster, closing(RedisSource(cluster.servers[0].url)) as one:
+        assert "other primaries of this Redis Cluster" in one.unread()[0]
+
+
+def test_a_user_that_may_only_read_can_import(old: Any, server: RedisServer, store: holdfast.ShardedStore) -> None:
+    old.set("k", b"v")
+    old.execute_command("ACL", "SETUSER", "reader", "on", ">word", "~*", "+@read", "+@connection")
+    with closing(RedisSource(server.url.replace("//", "//reader:word@"))) as source:
+        assert import_redis(store, source).first.written == 1
+        assert source.unread() == []
 
 
 def test_an_import_goes_on_though_a_connection_breaks_and_fails_without_a_server(
@@ -147,6 +172,7 @@ def test_an_import_goes_on_though_a_connection_breaks_and_fails_without_a_server
         import_redis(store, RedisSource("redis://127.0.0.1:1"))
 
 
+@pytest.mark.slow
 def test_the_command_lists_exports_and_imports(old: Any, server: RedisServer, nodes: list[str], tmp_path: Path) -> None:
     options = ["--engine", f"sqlite:///{tmp_path}/engine.db", *(part for url in nodes for part in ("--node", url))]
 
@@ -158,6 +184,8 @@ def test_the_command_lists_exports_and_imports(old: Any, server: RedisServer, no
     done = run("import", "s", server.url)
     assert (done.returncode, b"3 values written" in done.stderr, b"checked" in done.stderr) == (0, True, True)
     assert run("count", "s").stdout == b"3\n"
+    mistyped = run("export", "z")
+    assert (mistyped.returncode, mistyped.stdout, b"have no store 'z'" in mistyped.stderr) == (2, b"", True)
     assert sorted(run("keys", "s", "user:").stdout.split()) == [b"user:1", b"user:2"]
     exported = run("export", "s", "user:").stdout
     assert sorted(json.loads(line).get("value64", "") for line in exported.splitlines()) == ["", "", "", "/w=="]

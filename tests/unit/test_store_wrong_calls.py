@@ -18,14 +18,14 @@ from holdfast.errors import Misuse
 MINUTE = timedelta(minutes=1)
 
 
-@pytest.fixture(params=["blocking", "asyncio"])
+@pytest.fixture(params=["blocking", "asyncio", "blocking with a local cache"])
 def call(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Callable[[Any], Any]], Any]:
     """Call a function with a store of either API."""
     nodes = [f"sqlite:///{tmp_path}/{name}.db" for name in "abc"]
 
     def call(function: Callable[[Any], Any]) -> Any:
-        if request.param == "blocking":
-            with holdfast.ShardedStore(nodes, keep=False) as store:
+        if request.param != "asyncio":
+            with holdfast.ShardedStore(nodes, keep=False, local=10 if "local" in request.param else 0) as store:
                 return function(store)
 
         async def wait() -> Any:
@@ -62,6 +62,15 @@ def call(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Callable[[
         (lambda s: s.get_many(None), "keys must be a list of keys, not None"),
         (lambda s: s.get_many(b"k"), "keys must be a list of keys, not one key"),
         (lambda s: s.set_many([("k", b"v")]), "values must be a dict"),
+        (lambda s: s.delete_many("abc"), "keys must be a list of keys, not one key"),
+        (lambda s: s.delete_many(None), "keys must be a list of keys, not None"),
+        (lambda s: s.delete_many(iter(["\udc80", "k"])), "cannot be encoded as UTF-8"),
+        (lambda s: s.incr("n", 10**4000), "at most 4000 digits"),
+        (lambda s: s.get_or_fill("k", bytes, lock=True), "lock must be a client from holdfast.connect"),
+        (lambda s: s.get_or_fill("k", bytes, wait_s="3"), "wait_s must be a number of seconds"),
+        (lambda s: s.scan(0), "prefix is the beginning of keys"),
+        (lambda s: s.restore([("k", b"v", float("nan"))]), "expires_at is a Unix time"),
+        (lambda s: s.restore([("k", b"v", float("inf"))]), "expires_at is a Unix time"),
         (lambda s: s.restore(None), r"takes the items of export\(\)"),
         (lambda s: s.keys("user:*"), "the beginning of keys, not a pattern: write 'user:'"),
         (lambda s: s.scan(match="user:*"), "the beginning of the keys, prefix"),
@@ -96,6 +105,14 @@ def test_a_store_is_made_with_nodes(tmp_path: Path) -> None:
     for wrong in ({"host": "localhost"}, {"url": "redis://localhost"}):
         with pytest.raises(Misuse, match=r"ShardedStore\(nodes, \*, name='store'"):
             holdfast.ShardedStore(**wrong)  # type: ignore[arg-type]
+
+
+def test_nodes_and_options_of_other_libraries_are_refused_with_the_right_ones() -> None:
+    for make in (holdfast.ShardedStore, holdfast.ShardedStore.cache, aio.ShardedStore):
+        with pytest.raises(Misuse, match=r"nodes must be a list of URLs, as .* not NoneType"):
+            make(None)  # type: ignore[arg-type]
+        with pytest.raises(Misuse, match="'timeout'; within_s says how long"):
+            make(["redis://127.0.0.1:1"], timeout=3)  # type: ignore[call-arg]
 
 
 def test_a_store_is_true_and_has_only_its_own_methods(call: Callable[[Callable[[Any], Any]], Any]) -> None:

@@ -18,9 +18,11 @@ from ..engines import read_url
 from ..errors import Misuse, Unsupported, shown
 from ..secret_url import SecretUrl
 from ..store.client import dump
+from ..store.client.admin import StoreAdmin
 from ..store.client.blocking import ShardedStore
 from ..store.client.bulk import Restored
 from ..store.data.map import StoreMap
+from ..store.maintenance.status import UNMARKED
 from ..sync import Client
 from ..text_input import input_lines
 from .engine_options import looking_options
@@ -39,15 +41,30 @@ PROGRESS_S = 1.0
 """How often the progress of an import is printed."""
 
 
-def _with_store(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Let a command get an open store as its argument ``store``, and add the options that say where its nodes are."""
+def _with_store(command: Callable[..., Any], *, creates: bool = False) -> Callable[..., Any]:
+    """Let a command get an open store as its argument ``store``, and add the options that say where its nodes are.
+
+    A store that is a list of nodes is created at its first use only if ``creates`` is set.
+    """
 
     @functools.wraps(command)
     def open_store(client: Client, name: str, map: StoreMap | None, **options: Any) -> Any:
+        if map is not None and not creates:
+            _check_exists(map)
         with _opened(client, name, map) as store:
             return command(store=store, **options)
 
     return static_nodes(looking_options(open_store))
+
+
+def _check_exists(map: StoreMap) -> None:
+    """Raise `Misuse` if no node knows the store, so that a mistyped name does not yield an empty export."""
+    nodes = StoreAdmin(None, map.name, map=map).status(passive=True).nodes
+    if all(node.state == UNMARKED for node in nodes):
+        raise Misuse(
+            f"these nodes have no store {map.name!r}: check its name. If all of them were restarted, see "
+            f"{map.command('status')}"
+        )
 
 
 @contextmanager
@@ -104,8 +121,8 @@ def export(store: ShardedStore, prefix: str) -> None:
 @click.option("--replace", is_flag=True, help="Replace values that the store has for the same keys.")
 @click.option("--dry-run", is_flag=True, help="Say what would be written, and write nothing.")
 @click.option("--prefix", default="", help="Of a Redis server: copy only keys that begin with this.")
-@click.option("--delete", is_flag=True, help="Of a Redis server: also delete copies of keys that it lacks now.")
-@_with_store
+@click.option("--delete", is_flag=True, help="Of a Redis server: also delete all imported keys that it lacks.")
+@functools.partial(_with_store, creates=True)
 def import_(store: ShardedStore, source: str, replace: bool, dry_run: bool, prefix: str, delete: bool) -> None:
     """Write data into a store, with their lifetimes. SOURCE is a file from `holdfast store export`, - for stdin, or the
     URL of a Redis server, as redis://host, file:PATH or env:NAME.
@@ -161,17 +178,21 @@ def _import_redis(
 
     with closing(RedisSource(url, prefix.encode())) as source:
         report = import_redis(store, source, replace=replace, delete=delete, dry_run=dry_run, told=tell)
+        unread = source.unread()
     say(_as_text(report.first, dry_run))
     for kind, (count, names) in report.left_out.items():
         say(f"left out: {count:,} {kind}: {', '.join(map(shown, names))}{', …' if count > len(names) else ''}")
+    for place in unread:
+        say(f"not read: {place}")
+    if delete:
+        deleted = "would be deleted" if dry_run else "deleted"
+        say(f"{report.deleted:,} copies {deleted}, since the server does not have their keys any more")
     if dry_run:
         return report.left_out.keys() <= {OWN}
-    if delete:
-        say(f"{report.deleted:,} copies deleted, since the server does not have their keys any more")
     if report.last.written:
         say(f"{report.last.written:,} values had changed at the last check: import again when programs write less")
     else:
-        say("checked: all strings are in the store")
+        say(f"checked: all {'' if report.complete else 'other '}keys that were read are in the store")
     return report.complete
 
 

@@ -9,7 +9,7 @@ from typing import Any, Self
 from ...aio.client import Client
 from ...secret_url import hide_variables
 from ..data.map import Server, StoreMap, servers_of
-from ..data.validation import HasToken, K, Key, function_of, prefix_of, whole_number
+from ..data.validation import HasToken, K, Key, check_fill_options, function_of, prefix_of, whole_number
 from ..maintenance import map_cell
 from ..protocol.copies import CopyRules
 from . import bulk
@@ -229,7 +229,7 @@ class ShardedStore(AsyncStoreBase):
                 yield item
 
     async def restore(
-        self, items: Iterable[StoredItem], *, replace: bool = False, revive: bool = True, dry_run: bool = False
+        self, items: bulk.AsyncItems, *, replace: bool = False, revive: bool = True, dry_run: bool = False
     ) -> Restored:
         """Write values that `export` returned into the store. Return how many were written.
 
@@ -239,7 +239,7 @@ class ShardedStore(AsyncStoreBase):
         earlier call wrote, and no one else since, is replaced.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
-        return await bulk.restore(running, items, CopyRules(replace, revive, dry_run))
+        return await bulk.async_restore(running, items, CopyRules(replace, revive, dry_run))
 
     async def clear(self) -> None:
         """Delete all keys of the store that exist when this call begins."""
@@ -282,6 +282,7 @@ class ShardedStore(AsyncStoreBase):
         ``wait_s`` seconds calls ``fill`` as well, so it must be safe if two calls run at the same time.
         """
         fill = function_of("fill", fill)
+        check_fill_options(lock, Client, wait_s)
         found = await self.get(key)
         if found is not None:
             return found

@@ -10,7 +10,7 @@ from ...runtimes.threads import drive
 from ...secret_url import hide_variables
 from ...sync.client import Client
 from ..data.map import Server, StoreMap, servers_of
-from ..data.validation import HasToken, K, Key, function_of, prefix_of, whole_number
+from ..data.validation import HasToken, K, Key, check_fill_options, function_of, prefix_of, whole_number
 from ..maintenance import map_cell
 from ..protocol.copies import CopyRules
 from . import bulk
@@ -229,7 +229,7 @@ class ShardedStore(StoreBase):
             yield from drive(export.next_items())
 
     def restore(
-        self, items: Iterable[StoredItem], *, replace: bool = False, revive: bool = True, dry_run: bool = False
+        self, items: bulk.Items, *, replace: bool = False, revive: bool = True, dry_run: bool = False
     ) -> Restored:
         """Write values that `export` returned into the store. Return how many were written.
 
@@ -282,6 +282,7 @@ class ShardedStore(StoreBase):
         ``wait_s`` seconds calls ``fill`` as well, so it must be safe if two calls run at the same time.
         """
         fill = function_of("fill", fill)
+        check_fill_options(lock, Client, wait_s)
         found = self.get(key)
         if found is not None:
             return found

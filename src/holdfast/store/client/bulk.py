@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterable, Callable, Iterable, Sequence
 from typing import Any, NamedTuple, Protocol, TypeGuard, TypeVar
 
 from ...errors import Misuse, OutcomeUnknown, Unavailable, shown
@@ -28,6 +28,9 @@ TRIES, PAUSE_S = 10, 0.5
 BATCH, BATCH_BYTES = 500, 1 << 20
 """How many values, and about how many bytes, are written at a time."""
 
+LATEST_MS = 2**52
+"""Later times of expiry are cut to this one, in about 140,000 years, since Redis scripts calculate with doubles."""
+
 
 class StoredItem(NamedTuple):
     """A key with its value, and the Unix time in seconds at which it expires (None for never)."""
@@ -35,6 +38,10 @@ class StoredItem(NamedTuple):
     key: bytes
     value: bytes
     expires_at: float | None = None
+
+
+Items = Iterable[StoredItem]
+AsyncItems = Iterable[StoredItem] | AsyncIterable[StoredItem]
 
 
 class Restored(NamedTuple):
@@ -47,6 +54,10 @@ class Restored(NamedTuple):
     same: int = 0
     kept: int = 0
     expired: int = 0
+
+    def plus(self, other: Restored) -> Restored:
+        """Return the sums of the numbers of two results."""
+        return Restored(*map(sum, zip(self, other, strict=True)))
 
 
 class BulkAccess(ScanContext, Protocol):
@@ -152,21 +163,55 @@ class Export:
         ]
 
 
-async def restore(store: BulkAccess, items: Iterable[StoredItem], rules: CopyRules) -> Restored:
+async def restore(store: BulkAccess, items: Items, rules: CopyRules) -> Restored:
     """Write exported values into the store."""
-    total = Restored()
-    for batch in _batches(items):
-        done = await copy_in(store, batch, rules)
-        total = Restored(*map(sum, zip(total, done, strict=True)))
-    return total
+    if not isinstance(items, Iterable):  # pyright: ignore[reportUnnecessaryIsInstance]
+        raise Misuse(f"restore takes the items of export(), not {shown(items)}")
+    writer = _BatchWriter(store, rules)
+    for item in items:
+        await writer.add(item)
+    return await writer.flush()
 
 
-async def copy_in(store: BulkAccess, items: Iterable[StoredItem], rules: CopyRules) -> Restored:
-    now_ms, node_ms = store.now_ms(), store.time.node_ms
-    copies = [(item.key, item.value, 0 if item.expires_at is None else node_ms(item.expires_at)) for item in items]
-    live = [copy for copy in copies if not 0 < copy[2] <= now_ms]
-    count = Counter(await _copy_in(store, live, rules))
-    return Restored(count[WRITTEN], count[SAME], count[KEPT], len(copies) - len(live))
+async def async_restore(store: BulkAccess, items: AsyncItems, rules: CopyRules) -> Restored:
+    """Write exported values into the store. They may come from an asynchronous iterator."""
+    if not isinstance(items, AsyncIterable):
+        return await restore(store, items, rules)
+    writer = _BatchWriter(store, rules)
+    async for item in items:
+        await writer.add(item)
+    return await writer.flush()
+
+
+class _BatchWriter:
+    """Collects exported values, and writes them into a store in batches."""
+
+    def __init__(self, store: BulkAccess, rules: CopyRules) -> None:
+        self._store, self._rules = store, rules
+        self._batch: dict[bytes, StoredItem] = {}
+        self._size = 0
+        self._total = Restored()
+
+    async def add(self, given: object) -> None:
+        """Add an item, and write the batch if it is full. Raise `Misuse` if it is not an item of an export."""
+        item = _checked(given)
+        self._batch[item.key] = item
+        self._size += len(item.key) + len(item.value)
+        if len(self._batch) >= BATCH or self._size >= BATCH_BYTES:
+            await self.flush()
+
+    async def flush(self) -> Restored:
+        """Write the batch, and return what became of all items so far."""
+        items, self._batch, self._size = self._batch.values(), {}, 0
+        now_ms, node_ms = self._store.now_ms(), self._store.time.node_ms
+        live = [
+            (key, value, 0 if expires_at is None else min(node_ms(expires_at), LATEST_MS))
+            for key, value, expires_at in items
+            if expires_at is None or node_ms(expires_at) > now_ms
+        ]
+        count = Counter(await _copy_in(self._store, live, self._rules))
+        self._total = self._total.plus(Restored(count[WRITTEN], count[SAME], count[KEPT], len(items) - len(live)))
+        return self._total
 
 
 async def _copy_in(store: BulkAccess, copies: Sequence[tuple[bytes, bytes | None, int]], rules: CopyRules) -> list[str]:
@@ -187,38 +232,26 @@ async def _copy_in(store: BulkAccess, copies: Sequence[tuple[bytes, bytes | None
     return outcomes
 
 
-async def delete_copies(store: BulkAccess, prefix: bytes, gone: Callable[[Sequence[bytes]], Sequence[bytes]]) -> int:
+async def delete_copies(
+    store: BulkAccess, prefix: bytes, gone: Callable[[Sequence[bytes]], Sequence[bytes]], *, dry: bool
+) -> int:
     """Delete values of the store that were copied from another server and do not exist there any more."""
-    # `gone` gets some keys, and returns those that are gone. Values that clients have written stay.
+    # `gone` gets some keys, and returns those that are gone. Values that clients have written stay. With `dry`,
+    # the values are only counted.
     scan, count = KeyScan(store, prefix, copied=True), 0
     while not scan.done:
         page = await next_page(store, scan)
         keys = gone([key for _, key in page.keys]) if page.keys else ()
-        count += (await _copy_in(store, [(key, None, 0) for key in keys], CopyRules())).count(WRITTEN)
+        count += (await _copy_in(store, [(key, None, 0) for key in keys], CopyRules(dry=dry))).count(WRITTEN)
     return count
-
-
-def _batches(items: Iterable[Any]) -> Iterator[list[StoredItem]]:
-    if not isinstance(items, Iterable):  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise Misuse(f"restore takes the items of export(), not {shown(items)}")
-    batch: dict[bytes, StoredItem] = {}
-    size = 0
-    for given in items:
-        item = _checked(given)
-        batch[item.key] = item
-        size += len(item.key) + len(item.value)
-        if len(batch) >= BATCH or size >= BATCH_BYTES:
-            yield list(batch.values())
-            batch, size = {}, 0
-    if batch:
-        yield list(batch.values())
 
 
 def _checked(given: object) -> StoredItem:
     if not _is_tuple(given) or not 2 <= len(given) <= 3:
         raise Misuse(f"restore takes the items of export(), which are (key, value, expires_at), not {shown(given)}")
     expires_at: Any = given[2] if len(given) == 3 else None
-    if expires_at is not None and (isinstance(expires_at, bool) or not isinstance(expires_at, int | float)):
+    is_time = isinstance(expires_at, int | float) and not isinstance(expires_at, bool) and abs(expires_at) < 2**63
+    if expires_at is not None and not is_time:
         raise Misuse(f"expires_at is a Unix time in seconds, or None for ever, not {shown(expires_at)}")
     return StoredItem(validation.key_of(given[0]), validation.value_of(given[1]), expires_at)
 

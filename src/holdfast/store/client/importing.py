@@ -31,7 +31,7 @@ class ImportReport(NamedTuple):
     ``first`` counts what happened when all keys were read for the first time, and ``last`` when they were read for the
     last time, to check the copies: ``last.written`` are values that have changed meanwhile and were copied again.
     ``left_out`` contains, by the kind of key, how many were not copied, and the names of some. ``deleted`` counts the
-    copies that were deleted because the server does not have them any more.
+    copies that were deleted, or would be in a dry run, because the server does not have them any more.
     """
 
     first: Restored
@@ -68,7 +68,7 @@ def import_redis(
         left_out.clear()
         for page in source.pages():
             some = store.restore(page.items, replace=replace, revive=False, dry_run=dry_run)
-            done = Restored(*map(sum, zip(done, some, strict=True)))
+            done = done.plus(some)
             for key, why in page.left_out:
                 count, names = left_out.get(why, (0, []))
                 left_out[why] = count + 1, [*names, key][:NAMED]
@@ -78,7 +78,7 @@ def import_redis(
         if dry_run or (number > 1 and not done.written):
             break
     deleted = 0
-    if delete and not dry_run:
+    if delete:
         running = store._open()  # pyright: ignore[reportPrivateUsage]
-        deleted = drive(delete_copies(running, source.prefix, source.missing))
+        deleted = drive(delete_copies(running, source.prefix, source.missing, dry=dry_run))
     return ImportReport(first or done, done, left_out, deleted)

@@ -156,8 +156,9 @@ class StoreOperations:
 
         def next_item(found: Record | None) -> WriteItem:
             if found is None:
-                return self._item(data, b"%d" % by, ttl_s)
-            return WriteItem(data, b"%d" % (validation.number_in(data, found.value) + by), found.expires_ms)
+                return self._item(data, validation.number_as_value(by), ttl_s)
+            total = validation.number_in(data, found.value) + by
+            return WriteItem(data, validation.number_as_value(total), found.expires_ms)
 
         record = yield from self._registers.update(data, next_item, until, always=True)
         return validation.number_in(data, record and record.value)
@@ -259,7 +260,7 @@ class CachedOperations(StoreOperations):
 
     def delete_many(self, until: float, keys: Iterable[K]) -> Operation[None]:
         """Delete several keys. If that fails, some of them may have been deleted."""
-        keys = list(keys)
+        keys = list(validation.keys_of(keys))
         return self._then_drop(keys, super().delete_many(until, keys))
 
     def update(

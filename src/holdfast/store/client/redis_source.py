@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
@@ -10,10 +11,11 @@ from ...clock import wall
 from ...engines.redis.connections import RedisConnection
 from ...engines.redis.protocol import CHANNELS, ErrorReply, exception_for, pack
 from ...engines.redis.target import target_at
-from ...errors import OutcomeUnknown, Unavailable
+from ...errors import Misuse, OutcomeUnknown, Unavailable
 from ...secret_url import hide_variables
 from ..data.validation import MOST_KEY_BYTES, MOST_VALUE_BYTES
 from ..maintenance.repair import FIRST_VALUES, ROUND_BYTES, next_count
+from ..node.packing import literal_pattern
 from .bulk import StoredItem
 
 PAGE = 500
@@ -56,7 +58,7 @@ class RedisSource:
 
     def pages(self) -> Iterator[SourcePage]:
         """Yield all keys of the Redis server, page by page. Some keys may come twice."""
-        match = b"".join(b"\\%c" % one if one in b"*?[]\\^-" else b"%c" % one for one in self.prefix) + b"*"
+        match = literal_pattern(self.prefix) + b"*"
         cursor = b"0"
         while True:
             ((cursor, keys),) = self._ask([pack("SCAN", cursor, "MATCH", match, "COUNT", str(PAGE))])
@@ -73,9 +75,24 @@ class RedisSource:
                 return
 
     def missing(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Return which of these keys do not exist on the Redis server."""
-        found = self._ask([pack("EXISTS", key) for key in keys])
-        return [key for key, there in zip(keys, found, strict=True) if not there]
+        """Return which of these keys are no strings on the Redis server: they are gone, or have another type."""
+        kinds = self._ask([pack("TYPE", key) for key in keys])
+        return [key for key, kind in zip(keys, kinds, strict=True) if kind != b"string"]
+
+    def unread(self) -> list[str]:
+        """Return a sentence for each place with keys that are not read: other databases, and the rest of a cluster."""
+        try:
+            info = b"".join(self._ask([pack("INFO", "keyspace"), pack("INFO", "cluster")])).decode()
+        except Misuse:
+            return []  # this user may not run INFO
+        places = [
+            f"database {number} has {int(count):,} keys; to import them, end the URL with /{number}"
+            for number, count in re.findall(r"^db(\d+):keys=(\d+)", info, re.MULTILINE)
+            if int(number) != int(self._target.options.get("db", 0))
+        ]
+        if "cluster_enabled:1" in info:
+            places.append("the other primaries of this Redis Cluster; import from each of them, without --delete")
+        return places
 
     def close(self) -> None:
         """Close the connection to the Redis server."""

@@ -33,6 +33,14 @@ ARGUMENTS = {
 }
 """For the names of arguments in other libraries: what to write here."""
 
+OPTIONS = {
+    **dict.fromkeys(("timeout", "socket_timeout", "connect_timeout"), "within_s says how long a call may take"),
+    **dict.fromkeys(("ttl", "ttl_s", "expire"), "give the lifetime with each write: set(key, value, ttl_s=seconds)"),
+    **dict.fromkeys(("host", "port", "db", "password", "url"), "nodes is a list of URLs, as redis://host:6379/0"),
+    "decode_responses": "values are always bytes",
+}
+"""For the names of options of other libraries' clients: what to write here."""
+
 METHODS = {
     "setex": "set(key, value, ttl_s=seconds)",
     "psetex": "set(key, value, ttl_s=seconds)",
@@ -132,14 +140,14 @@ def _explain(method: Callable[..., Any], args: tuple[Any, ...], options: dict[st
         why = str(wrong)
     known = signature.parameters
     plain = [one.replace(annotation=inspect.Parameter.empty) for one in list(known.values())[1:]]
-    name = "ShardedStore" if method.__name__ == "__init__" else method.__name__
-    hints = [ARGUMENTS[option] for option in options if option not in known and option in ARGUMENTS]
+    name, advice = ("ShardedStore", OPTIONS) if method.__name__ == "__init__" else (method.__name__, ARGUMENTS)
+    hints = [advice[option] for option in options if option not in known and option in advice]
     if "too many" in why:
         if missing := [one.name for one in plain if one.kind is one.KEYWORD_ONLY and one.default is one.empty]:
             hints += [f"write {one}=…" for one in missing if one not in options]
         elif "ttl_s" in known:
             hints.append(_LIFETIME)
-        elif f"{name}_many" in METHODS.values() or name in ("get", "delete"):
+        elif name in ("get", "delete"):
             hints.append(f"for several keys use {name}_many(keys)")
         elif "keys" in known:
             hints.append("put the keys into a list")

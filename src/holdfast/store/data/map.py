@@ -282,6 +282,11 @@ def servers_of(nodes: Iterable[str] | Mapping[str, str | Server]) -> dict[str, S
     if isinstance(nodes, Mapping):
         named = cast(Mapping[str, "str | Server"], nodes).items()
         return {name: server if isinstance(server, Server) else Server(server) for name, server in named}
+    if not isinstance(nodes, Iterable):  # pyright: ignore[reportUnnecessaryIsInstance]
+        raise Misuse(
+            "nodes must be a list of URLs, as ['redis://r1', 'redis://r2', 'redis://r3'], or a client from "
+            f"holdfast.connect (from aio.connect for an asyncio store), not {type(nodes).__name__}"
+        )
     servers: dict[str, Server] = {}
     for url in nodes:
         name = ":".join(map(str, address(url)))

@@ -97,7 +97,8 @@ def belongs_elsewhere(store: str) -> str:
     """Return the end of an error message which says that a server belongs to another store."""
     return (
         f"keeps the data of another store, {store}; a store with other nodes or numbers needs another name. If only a "
-        "node's address has changed, let the node keep its name: see `holdfast store set-url` or StoreAdmin.set_urls"
+        "node's address has changed, let the node keep its name: see `holdfast store set-url` or StoreAdmin.set_urls. "
+        "To add or remove nodes, let an engine take over the present list: see `holdfast store create --adopt`"
     )
 
 

@@ -56,6 +56,7 @@ def keys_of(keys: Iterable[K]) -> dict[K, bytes]:
         raise Misuse(f"keys must be a list of keys, not one key: [{keys[:80]!r}]")
     if not isinstance(keys, Iterable):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"keys must be a list of keys, not {shown(keys)}")
+    keys = list(keys)  # an iterator could not be read again below
     try:
         found = {key: key.encode() if isinstance(key, str) else key_of(key) for key in keys}
     except UnicodeEncodeError:
@@ -83,6 +84,8 @@ def prefix_of(prefix: Key) -> bytes:
             f"this takes the beginning of keys, not a pattern: write {prefix.rstrip('*')!r}, or {prefix.encode()!r} if "
             "the keys themselves have a star"
         )
+    if not isinstance(prefix, str | bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
+        raise Misuse(f"prefix is the beginning of keys, as 'user:', not {shown(prefix)}; leave it out for all keys")
     return key_of(prefix)
 
 
@@ -139,7 +142,16 @@ def number_in(key: bytes, value: bytes | None) -> int:
     return int(value)
 
 
-_NUMBER = re.compile(rb"[+-]?[0-9]{1,4000}")
+def number_as_value(number: int) -> bytes:
+    """Return a number as decimal text. Raise `Misuse` if it has too many digits for a counter."""
+    if abs(number) >= _TOO_LARGE:
+        raise Misuse(f"a counter has at most {_MOST_DIGITS} digits, so nothing was added")
+    return b"%d" % number
+
+
+_MOST_DIGITS = 4000  # Python does not convert much longer numbers to text or back
+_NUMBER = re.compile(rb"[+-]?[0-9]{1,%d}" % _MOST_DIGITS)
+_TOO_LARGE = 10**_MOST_DIGITS
 
 
 def stamp_of(version: tuple[int, int, int]) -> WriteStamp:
@@ -149,6 +161,16 @@ def stamp_of(version: tuple[int, int, int]) -> WriteStamp:
     if not is_one or not all(map(is_whole, version)):
         raise Misuse(f"version is the version of an entry, or None if there must be no value, not {shown(version)}")
     return WriteStamp(*version)
+
+
+def check_fill_options(lock: object, client_type: type, wait_s: float) -> None:
+    """Raise `Misuse` unless ``lock`` is None or a client of this type, and ``wait_s`` is a number of seconds."""
+    if lock is not None and not isinstance(lock, client_type):
+        raise Misuse(
+            f"lock must be a client from holdfast.connect, or from aio.connect for an asyncio store, not {shown(lock)}"
+        )
+    if not isinstance(wait_s, int | float) or not wait_s >= 0:  # pyright: ignore[reportUnnecessaryIsInstance]
+        raise Misuse(f"wait_s must be a number of seconds from 0, not {shown(wait_s)}")
 
 
 def check_seconds(name: str, seconds: float) -> None:

@@ -11,6 +11,9 @@ from .eviction import eviction_trouble
 from .maintainer import StoreMaintainer
 from .map_cell import ChangeProgress
 
+UNMARKED = "lost its memory, or is new"
+"""The state of a server that answers, but has no valid marker of the store."""
+
 
 class NodeStatus(NamedTuple):
     """The status of one server of a store.
@@ -137,7 +140,7 @@ def _node_status(maintainer: StoreMaintainer, map: StoreMap, name: str, server: 
         server.url,
         server.weight,
         server.zone,
-        diagnosis.unusable.get(name, "lost its memory, or is new"),
+        diagnosis.unusable.get(name, UNMARKED),
         trouble="; ".join(filter(None, (refuses, eviction_trouble(reply, strict=map.strict)))),
         synced=reply.run_id == SYNCED,
         evicts=reply.evicts,

@@ -229,12 +229,12 @@ def _scan(
     *,
     begins: bytes = b"",
 ) -> PackedRequest:
-    pattern = b"%b%b:%b*" % (_literal(prefix), b"[0-9a-f]" * 4, _literal(begins))
+    pattern = b"%b%b:%b*" % (literal_pattern(prefix), b"[0-9a-f]" * 4, literal_pattern(begins))
     args = (b"%d" % cursor, b"%d" % limit, pattern, b"%d" % len(prefix), b"%d" % size)
     return _script_call(script, (), args, parse)
 
 
-def _literal(text: bytes) -> bytes:
+def literal_pattern(text: bytes) -> bytes:
     """Return a Redis pattern that matches only this text."""
     return b"".join(b"\\%c" % one if one in b"*?[]\\^-" else b"%c" % one for one in text)
 
