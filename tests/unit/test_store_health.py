@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import math
+
 import pytest
 
 from holdfast.errors import Misuse, Unavailable
+from holdfast.store.data.requests import RequestOrigin, Round, WriteRecords
 from holdfast.store.transport.node_health import (
     FAILURES,
     LEAST_TRY_S,
@@ -14,6 +17,7 @@ from holdfast.store.transport.node_health import (
     RETRIES,
     NodeHealth,
 )
+from holdfast.store.transport.round_progress import RoundProgress
 
 FIVE = ("a", "b", "c", "d", "e")
 TROUBLE = Unavailable("refused")
@@ -169,3 +173,26 @@ def test_what_was_learned_of_nodes_that_stay_outlives_a_change_of_the_map(health
 def test_a_share_beyond_all_nodes_is_refused(clock: Clock, share: float) -> None:
     with pytest.raises(Misuse, match="max_ejected"):
         NodeHealth(FIVE, now=clock.now, random=lambda: 0.5, max_ejected=share)
+
+
+@pytest.mark.parametrize(("usual_s", "waits_s"), [(None, 0.25), (0.0002, 0.1), (0.1, 0.25)])
+def test_a_write_waits_for_the_connection_to_a_node_that_hangs_as_long_as_its_speed_suggests_and_once(
+    health: NodeHealth, clock: Clock, usual_s: float | None, waits_s: float
+) -> None:
+    for _ in range(0 if usual_s is None else 50):
+        health.answered("a", usual_s or 0.0)
+    write = [WriteRecords(RequestOrigin("s", 1), [])]
+
+    def wait_s() -> float:
+        progress, began = RoundProgress(Round({"a": write, "b": write}, bool, 0.05), health, math.inf), clock.now_s
+        progress.connecting("a", write)
+        progress.sent("b")
+        progress.received("b", [])
+        while not progress.is_over():
+            clock.now_s += 0.001
+        progress.finish(lambda _: 0.0)
+        return clock.now_s - began
+
+    assert wait_s() == pytest.approx(waits_s, abs=0.002)
+    assert health.missed_s("a") == 0
+    assert wait_s() == 0

@@ -23,6 +23,12 @@ MOST_TRY_S = 0.1
 LEAST_TRY_S = 0.05
 """The shortest time that one try waits for a node, because a busy node may take as long."""
 
+LEAST_CONNECT_S, MOST_CONNECT_S = 0.1, 0.25
+"""For how long a round waits for the connection to a node that seems to be healthy: at least, and at most."""
+
+CONNECT_ROUND_TRIPS = 10
+"""How many times as long as a usual request connecting may take, with TLS, a login and the greeting."""
+
 LEAST_HEDGE_S = 0.003
 """The shortest time after which another node is asked as well."""
 
@@ -292,6 +298,13 @@ class NodeHealth:
         """Return how many seconds to wait for these servers before the next attempt."""
         usual_s = max(map(self.usual_s, names), default=FIRST_S)
         return min(self._most_try_s, max(LEAST_TRY_S, 3 * usual_s))
+
+    def connect_s(self, name: str) -> float:
+        """Return how many seconds to wait for a new connection to a server: less if the server is known to be fast."""
+        vitals = self._all.get(name)
+        if vitals is None or vitals.answered_at == -math.inf:
+            return MOST_CONNECT_S
+        return min(MOST_CONNECT_S, max(LEAST_CONNECT_S, CONNECT_ROUND_TRIPS * self.usual_s(name)))
 
     def count_request(self) -> None:
         """Count a request. More requests allow more retries."""

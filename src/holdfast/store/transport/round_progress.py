@@ -24,9 +24,6 @@ from ..data.requests import (
 )
 from .node_health import MOST_TRY_S, NodeHealth
 
-CONNECT_GRACE_S = 0.25
-"""How much longer a round waits for a node that is being connected to, if the node seems to be healthy."""
-
 LEAST_WAIT_S = 0.001
 
 SMALL = 64 * 1024
@@ -97,12 +94,12 @@ class RoundProgress:
         if writes:
             self._late_writes.add(name)
         if self._health.is_well(name):
-            until = now + CONNECT_GRACE_S
+            until = now + self._health.connect_s(name)
             self.until = min(self._until, max(self.until, until))
             if writes:
                 # The round must not end before this node gets the write.
                 self._must_send.add(name)
-                self._connect_until = until
+                self._connect_until = max(self._connect_until, until)
         self.pending[name] = now
 
     def received(self, name: str, answer: Any) -> None:
