@@ -215,6 +215,24 @@ def test_a_shelf_answers_as_the_scripts_do(node: RedisNode) -> None:
     assert met == {"unknown", "foreign", "later", "kept", "newer", "fenced", "promise kept", "promise fenced"}
 
 
+def test_single_values_are_written_by_the_same_rules_as_others(node: RedisNode) -> None:
+    """The script has a short cut for them, which random requests of all kinds seldom take."""
+    orders, shelf = Orders(Random(9)), StoreNode(MemoryKeyValues(now_ms), now_ms, node.run)
+    origin, pick = RequestOrigin("mine", 1), orders.random.choice
+    for one in (node, shelf):
+        one.do(JoinStore(origin, markers.SERVING, "one"))
+    for step in range(600):
+        key = RecordKey(1, b"%d" % (step // 4))
+        stamp, fence = (WriteStamp(pick((0, 0, 1)), pick((1, 2, 3)), pick((1, 2))) for _ in range(2))
+        write = WriteRecords(origin, [(key, orders.record()._replace(stamp=stamp, fence=pick((NONE, NONE, fence))))])
+        assert node.do(write) == shelf.do(write), f"step {step}: {write}"
+        (record,) = node.do(ReadRecords([key])).records
+        assert [record] == shelf.do(ReadRecords([key])).records, f"step {step}: {write}"
+        kept_until_ms = record.kept_until_ms(now_ms())
+        left_ms = node.raw(b"PTTL", f"holdfast:store:{NAME}:0001:".encode() + key.key)
+        assert abs(now_ms() + left_ms - kept_until_ms) < HOUR_MS / 6 if kept_until_ms else left_ms == -1
+
+
 def test_what_was_deleted_is_kept_for_an_hour_however_wrong_a_clients_clock_and_a_live_value_for_ever(
     node: RedisNode,
 ) -> None:

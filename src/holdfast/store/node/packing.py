@@ -153,6 +153,8 @@ _OUTCOMES = {ord("k"): KEPT, ord("n"): NEWER, ord("f"): FENCED}
 
 
 def _parse_write(reply: Any) -> WriteReply:
+    if len(reply) == 2:  # the node has kept all records
+        return WriteReply(reply[0].decode(), [KEPT] * len(reply[1]), [None] * len(reply[1]))
     outcomes = [_OUTCOMES[letter] for letter in reply[1]]
     stamps = iter(reply[2:])
     highest = [None if outcome == KEPT else WriteStamp(*_STAMP.unpack(next(stamps))) for outcome in outcomes]

@@ -129,7 +129,38 @@ def _script(body: str) -> Script:
 # its epoch), then the new records in the order of their keys. Reply: the node's state, a letter for the outcome of each
 # record (k: kept, n: the node has a newer one, f: a fence refuses it), and the highest version stamp of each record
 # that was not kept.
-WRITE_RECORDS = _script(r"""
+#
+# Most requests write one value over an older one, without fences and in the node's epoch. `_PLAIN_WRITE` does that
+# before the functions of `_BASE` are defined, which takes longer than the write itself. It changes nothing otherwise.
+_PLAIN_WRITE = r"""
+if #KEYS == 2 and string.byte(ARGV[3], 2) == 0 then
+  local call, unpack, new = redis.call, struct.unpack, ARGV[3]
+  local layout, store, epoch, state, of =
+    string.match(call('GET', KEYS[1]) or '', '^([^ ]+) ([^ ]+) ([^ ]+) ([^ ]+) [^ ]+ ([^ ]+) ')
+  if layout == LAYOUT and store == ARGV[1] and epoch == ARGV[2] and of == ARGV[4] then
+    local stored = call('GETRANGE', KEYS[2], '0', '25')
+    local token, counter, _, expires = unpack('>I8I8I8I8', new, 3)
+    local format, flags, old_token, old_counter = RECORDS, 0, 0, 0
+    if stored ~= '' then format = string.byte(stored) end
+    if stored ~= '' and format == RECORDS then flags, old_token, old_counter = unpack('>BI8I8', stored, 2) end
+    if format == RECORDS and flags < 2 and token == old_token and counter > old_counter then
+      call('SET', KEYS[2], new)
+      if expires > 0 then
+        local now = call('TIME')
+        expires = math.max(expires, now[1] * 1000 + math.floor(now[2] / 1000))
+        call('PEXPIREAT', KEYS[2], string.format('%.0f', expires + GRACE))
+      end
+      return {state, 'k'}
+    end
+  end
+end
+"""
+
+WRITE_RECORDS = Script(
+    _NUMBERS,
+    _PLAIN_WRITE,
+    _BASE,
+    r"""
 local state, refusal = admit()
 if not state then return refusal end
 local outcomes, reply = {}, {state, ''}
@@ -156,7 +187,8 @@ for i = 2, #KEYS do
 end
 reply[2] = table.concat(outcomes)
 return reply
-""")
+""",
+)
 
 # Raise the fence of a record, so that the node refuses writes with lower version stamps. Keys: the node's marker (its
 # stored state) and the record. Arguments: ORIGIN (a store and its epoch) and the fence. Reply: the node's state, the

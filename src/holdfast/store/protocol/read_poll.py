@@ -33,6 +33,8 @@ from ..transport.node_health import NodeHealth
 # The stored state of a node changes rarely, but comes with every reply.
 _unpack_marker = lru_cache(maxsize=256)(markers.unpack)
 
+_RESULTS = frozenset((RecordsReply, WriteReply, FenceReply))
+
 
 class ForgotData(Unavailable):
     """Raised for a server that is new or has lost its data. Its answers do not count."""
@@ -109,10 +111,10 @@ class QuorumPoll:
     def _valid(self, name: str, reply: Any) -> Any:
         """Return a server's reply if it carried out the request, else None."""
         # Raise an error if the node knows a newer list of the store's nodes than this client.
+        if type(reply) in _RESULTS:
+            return reply
         if isinstance(reply, NodeRefusal) and reply.why == LATER:
             raise LaterEpoch(int(reply.said))
-        if isinstance(reply, RecordsReply | WriteReply | FenceReply):
-            return reply
         self.troubles[name] = reply if isinstance(reply, Exception) else _refused(name, reply)
         return None
 
@@ -221,7 +223,9 @@ class ReadPoll(QuorumPoll):
         for index, record in zip(keys, records, strict=True):
             found = self.found[index]
             found[name] = record
-            if all(len(found.keys() & names) >= self._map.read for names in self._sets[index]):
+            sets, needed = self._sets[index], self._map.read
+            # A key that does not move has one set of nodes, and only these were asked.
+            if len(found) >= needed and (len(sets) == 1 or all(len(found.keys() & names) >= needed for names in sets)):
                 self._pending.pop(index, None)
 
     def end(self) -> None:

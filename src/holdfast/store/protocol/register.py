@@ -126,10 +126,11 @@ class RegisterProtocol:
             for item, heads in zip(items, found, strict=True)
         ]
         counts = yield from run.write(list(zip(keys, records, strict=True)))
-        stamps: list[WriteStamp] = []
-        with others_written(len(items) > 1):
-            for key, record, votes in zip(keys, records, counts, strict=True):
-                stamps.append((yield from self._ensure(run, key, record, votes, None)))
+        stamps = [record.stamp for record in records]
+        for index, votes in enumerate(counts):
+            if not votes.won:
+                with others_written(len(items) > 1):
+                    stamps[index] = yield from self._ensure(run, keys[index], records[index], votes, None)
         return stamps
 
     def put(self, item: WriteItem, token: int, until: float) -> Operation[WriteStamp]:

@@ -89,7 +89,9 @@ class VoteCount:
             self.not_done(name)
         if has_vote:
             self.yes.add(name)
-            self.won = all(len(self.yes.intersection(names)) >= self.needed for names in self.sets)
+            self.won = len(self.yes) >= self.needed and all(
+                len(self.yes.intersection(names)) >= self.needed for names in self.sets
+            )
 
     def not_done(self, name: str) -> None:
         """Record that a server did not execute the last request to write."""
