@@ -1,6 +1,6 @@
-"""Measure the store: ``python -m bench.store [--part NAME]``, or `make bench-store`.
+"""Measure the store: ``python -m bench.store [--quick] [--part NAME]``, or `make bench-store`.
 
-The full run writes docs/measured/store.md. A run of some parts only prints.
+The full run takes up to 15 minutes, and writes docs/measured/store.md. A quick run, or one of some parts, only prints.
 """
 
 from __future__ import annotations
@@ -13,20 +13,27 @@ from importlib import metadata
 from pathlib import Path
 
 from ..common import machine
-from . import bulk, clients, deaths, growth, load, page, speed
+from . import clients, deaths, growth, load, page, speed
 
 PAGE = Path(__file__).parents[2] / "docs" / "measured" / "store.md"
-PARTS = ("speed", "deaths", "growth", "million", "bulk")
+PARTS = ("speed", "deaths", "growth", "million")
+QUICK = {"rounds": 3, "seconds": 6.0, "keys": 2000, "million": 20_000}
+"""The sizes of a quick run, which shows that everything is measured. Its figures are rough."""
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="bench.store", description="Measure the store, beside those like it.")
     parser.add_argument("--part", action="append", choices=PARTS, help="only this one (repeatable)")
     parser.add_argument("--rounds", type=int, default=speed.ROUNDS, help=f"of speed ({speed.ROUNDS})")
-    parser.add_argument("--seconds", type=float, default=deaths.MINUTE_S, help="of load around a death (60)")
+    parser.add_argument(
+        "--seconds", type=float, default=deaths.LOAD_S, help=f"of load around a death ({deaths.LOAD_S:g})"
+    )
     parser.add_argument("--keys", type=int, default=50_000, help="that stand while a node is added under load (50000)")
-    parser.add_argument("--million", type=int, default=1_000_000, help="keys to move, scan and import (1000000)")
+    parser.add_argument("--million", type=int, default=1_000_000, help="keys to import, scan and move (1000000)")
     parser.add_argument("--page", type=Path, help="write the page to this file")
+    parser.add_argument("--quick", action="store_true", help="all parts with small sizes, for a first look")
+    if parser.parse_args().quick:
+        parser.set_defaults(**QUICK)
     given = parser.parse_args()
     parts = given.part or PARTS
     began = time.monotonic()
@@ -39,7 +46,7 @@ def main() -> None:
     if "speed" in parts:
         say("while all is well")
         speeds = speed.measure(given.rounds)
-    died: dict[tuple[str, str], deaths.Minute] = {}
+    died: dict[tuple[str, str], deaths.Outage] = {}
     for how in (deaths.KILLED, deaths.STOPPED) if "deaths" in parts else ():
         for name, kind in clients.KINDS.items():
             say(f"a node is {how}: {kind.title}")
@@ -50,15 +57,11 @@ def main() -> None:
     grown = million = None
     if "growth" in parts:
         say("a node is added under load")
-        grown = growth.measure(given.keys, loaded=True)
+        grown = growth.measure(given.keys, loaded=True, quiet_s=min(growth.QUIET_S, given.seconds))
     if "million" in parts:
-        say(f"a node is added to {given.million:,} keys")
+        say(f"{given.million:,} keys are imported and scanned, and a node is added")
         million = growth.measure(given.million, loaded=False, effort=1.0)
-    many = None
-    if "bulk" in parts:
-        say(f"{given.million:,} keys are imported and scanned")
-        many = bulk.measure(given.million)
-    found = page.Found(speeds, died, grown, million, many)
+    found = page.Found(speeds, died, grown, million)
     lines = [
         head((time.monotonic() - began) / 60, given.seconds),
         "## Targets\n",
@@ -68,7 +71,7 @@ def main() -> None:
     lines += ["## Left out\n", *(f"- {line}" for line in dict.fromkeys(left_out)), ""] if left_out else []
     text = "\n".join(lines)
     print(text)
-    if target := given.page or (None if given.part else PAGE):
+    if target := given.page or (None if given.part or given.quick else PAGE):
         target.write_text(text)
 
 
@@ -76,6 +79,7 @@ def head(minutes: float, seconds: float) -> str:
     return f"""# The store, measured
 
 Made by `make bench-store` in {minutes:.0f} minutes: {machine()}.
+A full run is sized to take at most 15 minutes on two quiet cores.
 
 {", ".join(_versions())}. All servers run beside the clients on the same few cores, on loopback, without persistence.
 
@@ -95,6 +99,7 @@ Made by `make bench-store` in {minutes:.0f} minutes: {machine()}.
   default). Both wait {clients.TIMEOUT_S:g} s for a server (by default for ever).
 - *A node is added* to four, 3 copies, by `holdfast store apply` in a process of its own: a fifth of all copies moves.
   Under load with half of the time spent copying (`--effort 0.5`, the default), a million keys with all of it.
+  These keys are first imported from one Redis server into the four nodes, and scanned there.
 """
 
 

@@ -97,7 +97,12 @@ class Memcached:
             [server.address for server in servers],
             use_pooling=True, connect_timeout=TIMEOUT_S, timeout=TIMEOUT_S, dead_timeout=DEAD_S,
         )  # fmt: skip
-        self.get, self.get_many, self.close = self._client.get, self._client.get_many, self._client.close
+        self.get, self.get_many = self._client.get, self._client.get_many
+
+    def close(self) -> None:
+        # HashClient's own `close` raises an error while it takes a server for dead.
+        for client in self._client.clients.values():
+            client.close()
 
     def set(self, key: str, value: bytes) -> None:
         self._client.set(key, value, noreply=False)
@@ -118,6 +123,8 @@ def cache(servers: Sequence[RedisServer], name: str = "cache") -> ShardedStore:
 def strict(servers: Sequence[RedisServer], name: str = "strict") -> ShardedStore:
     return ShardedStore(urls(servers), name=name)
 
+
+OURS = ("cache", "strict")
 
 KINDS: dict[str, Kind] = {
     "cache": Kind("holdfast, cache (2 copies)", QuorumServers, cache),

@@ -1,4 +1,4 @@
-"""Measure a minute of load in which a node is killed or paused, and comes back."""
+"""Measure some seconds of load in which a node is killed or paused, and comes back."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from holdfast.numbers import percentile
 from .clients import Kind
 from .load import LANES, Done, Lane, run
 
-MINUTE_S = 60.0
+LOAD_S = 24.0
 STRIKE, BACK = 1 / 6, 7 / 12
-"""The parts of the minute after which the node fails, and after which it is back. A killed node comes back empty."""
+"""The parts of that time after which the node fails, and after which it is back. A killed node comes back empty."""
 
 FAILOVER_S = 2.0
 """Hits are counted from this time after the failure on."""
@@ -33,8 +33,8 @@ class Second(NamedTuple):
     count: int
 
 
-class Minute(NamedTuple):
-    """The results of a minute in which a node failed and came back.
+class Outage(NamedTuple):
+    """The results of a run in which a node failed and came back.
 
     ``struck_at`` and ``back_at`` are the seconds in which that happened.
     """
@@ -57,7 +57,7 @@ class Minute(NamedTuple):
         return self.seconds[self.struck_at]
 
 
-def measure(kind: Kind, how: str, seconds: float = MINUTE_S) -> Minute:
+def measure(kind: Kind, how: str, seconds: float = LOAD_S) -> Outage:
     """Use a key-value store while one node fails in the way ``how``, and return the results."""
     with kind.serve() as servers, contextlib.closing(kind.connect(servers)) as client:
         lanes = [Lane(client, number, keeps=kind.keeps) for number in range(LANES)]
@@ -70,14 +70,14 @@ def measure(kind: Kind, how: str, seconds: float = MINUTE_S) -> Minute:
     return summary(done, strike_s, back_s)
 
 
-def summary(done: Sequence[Done], strike_s: int, back_s: int) -> Minute:
-    """Summarise the calls of a minute in which a node failed and came back."""
+def summary(done: Sequence[Done], strike_s: int, back_s: int) -> Outage:
+    """Summarise the calls of a run in which a node failed and came back."""
     after = [one for one in done if one.at_s >= strike_s + FAILOVER_S]
     hits, misses = sum(one.hits for one in after), sum(one.misses for one in after)
     by_second: list[list[Done]] = [[] for _ in range(int(done[-1].at_s) + 1)]
     for one in done:
         by_second[int(one.at_s)].append(one)
-    return Minute(
+    return Outage(
         [_second(some) for some in by_second],
         strike_s,
         back_s,

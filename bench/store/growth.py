@@ -19,11 +19,13 @@ from holdfast.store.admin import StoreAdmin
 from holdfast.store.data.map import StoreMap
 from holdfast.store.maintenance import map_cell
 
+from . import bulk
+from .bulk import VALUE, Bulk
 from .clients import urls
 from .load import LANES, Done, Lane, run
 
 NAME, BEFORE = "grows", 4
-QUIET_S = 20.0
+QUIET_S = 15.0
 MOVER = """\
 import atexit, pathlib
 from holdfast.cli import main
@@ -34,14 +36,13 @@ main()"""
 `ru_maxrss` of a child process cannot be used, since it starts with the size of this process, which is large.
 """
 BATCH = 1000
-VALUE = b"v" * 100
 
 
 class Growth(NamedTuple):
     """What it took to add a node to a store.
 
     ``planned`` and ``copied`` count records, and ``mover_bytes`` is the most memory that the move used. ``failed`` and
-    ``wrong`` count operations during the move.
+    ``wrong`` count operations during the move. ``bulk`` is the result of the import, if the store was filled by one.
     """
 
     keys: int
@@ -53,12 +54,13 @@ class Growth(NamedTuple):
     moving_p99_s: float
     failed: int
     wrong: int
+    bulk: Bulk | None
 
 
 def measure(keys: int, *, loaded: bool, quiet_s: float = QUIET_S, effort: float = 0.5) -> Growth:
     """Fill a store with ``keys`` keys, add a node, and return the results.
 
-    If ``loaded``, clients are busy meanwhile.
+    If ``loaded``, clients are busy meanwhile. Otherwise the store is filled by an import, which is measured as well.
     """
     with tempfile.TemporaryDirectory() as folder, QuorumServers(Path(folder)) as servers:
         engine, nodes = f"sqlite:///{folder}/cell.db", urls(servers.servers)
@@ -69,7 +71,8 @@ def measure(keys: int, *, loaded: bool, quiet_s: float = QUIET_S, effort: float 
             with holdfast.ShardedStore(hf, name=NAME) as store:
                 lanes = [Lane(store, number, keeps=True) for number in range(LANES if loaded else 0)]
                 names = [f"k:{number}" for number in range(keys)]
-                for start in range(0, keys, BATCH):
+                imported = None if loaded else bulk.measure(store, names)
+                for start in range(0, keys if loaded else 0, BATCH):
                     store.set_many(dict.fromkeys(names[start : start + BATCH], VALUE))
                 for lane in lanes:
                     lane.fill()
@@ -89,7 +92,7 @@ def measure(keys: int, *, loaded: bool, quiet_s: float = QUIET_S, effort: float 
                 assert progress is not None
     return Growth(
         len(names), planned, progress.copies, took_s, mover_bytes, _p99(quiet), _p99(moving),
-        sum(bool(one.trouble) for one in moving), sum(bool(one.wrong) for one in moving),
+        sum(bool(one.trouble) for one in moving), sum(bool(one.wrong) for one in moving), imported,
     )  # fmt: skip
 
 

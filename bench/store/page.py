@@ -9,12 +9,11 @@ from holdfast.numbers import duration, percent
 
 from ..placement_timing import brief, table
 from .bulk import Bulk
-from .clients import KINDS
-from .deaths import KILLED, STOPPED, Minute
+from .clients import KINDS, OURS
+from .deaths import KILLED, STOPPED, Outage
 from .growth import Growth
-from .speed import FLOOR, GET, INCR, MANY, ONE, SET, Speeds, median_us
+from .speed import COUNTERS, COUNTS, FLOOR, GET, INCR, MANY, ONE, SET, Speeds, median_us
 
-OURS = ("cache", "strict")
 AROUND = (-1, 0, 1, 2, 4)
 """The seconds to show, relative to the failure of a node or its return."""
 
@@ -36,20 +35,19 @@ class Target(NamedTuple):
 class Found(NamedTuple):
     """All results of the benchmark. Measurements that were not made are missing.
 
-    ``deaths`` has results by library and kind of failure. ``growth`` was measured under load, and ``million`` and
-    ``bulk`` with many keys.
+    ``deaths`` has results by library and kind of failure. ``growth`` was measured under load, and ``million``
+    with many keys.
     """
 
     speeds: Speeds | None
-    deaths: Mapping[tuple[str, str], Minute]
+    deaths: Mapping[tuple[str, str], Outage]
     growth: Growth | None
     million: Growth | None
-    bulk: Bulk | None = None
 
 
 def targets(found: Found) -> str:
-    rows = [*_speeds(found), *_deaths(found), *_growth(found)]
-    cells = [[one.what, one.aim, one.reached, "holds" if one.holds else "**not reached**"] for one in rows]
+    rows = [*_speeds(found), *_deaths(found), *_growth(found), *_bulk(found)]
+    cells = [[one.what, one.aim, one.reached, "holds" if one.holds else "**falls short**"] for one in rows]
     return table(["", "aim", "reached", ""], cells, words=4)
 
 
@@ -63,6 +61,15 @@ def _speeds(found: Found) -> Iterator[Target]:
             title = f"{what}: {who}"
             ratio = found.speeds.times.ratio(title, found.speeds.bases[title])
             yield Target(f"{on}: {what} / redis-py's", f"≤ {aim:g}", str(ratio), ratio.median <= aim)
+        for name, counted in found.speeds.counted.items():
+            title = f"{INCR}: {KINDS[name].title}"
+            ratio = found.speeds.times.ratio(title, found.speeds.bases[title])
+            yield Target(
+                f"{name}, five nodes: {INCR} by {COUNTERS} threads at once",
+                f"{COUNTS} of {COUNTS}",
+                f"{counted} of {COUNTS}; alone, {ratio.median:.2f} × redis-py's time",
+                counted == COUNTS,
+            )
 
 
 def _deaths(found: Found) -> Iterator[Target]:
@@ -92,6 +99,16 @@ def _growth(found: Found) -> Iterator[Target]:
             more = many.mover_bytes / one.mover_bytes
             what = f"the same: memory of the mover / that for {one.keys:,} keys"
             yield Target(what, f"≤ {MORE_MEMORY:g}", f"{more:.2f}", more <= MORE_MEMORY)
+
+
+def _bulk(found: Found) -> Iterator[Target]:
+    if found.million is not None and (bulk := found.million.bulk) is not None:
+        for what, count, took_s in (
+            ("import from one Redis server, with its check", bulk.imported, bulk.import_s),
+            ("scan", bulk.scanned, bulk.scan_s),
+        ):
+            aim, reached = f"all, ≤ {duration(MILLION_S)}", f"{count:,}, {duration(took_s)}"
+            yield Target(f"{bulk.keys:,} keys: {what}", aim, reached, count == bulk.keys and took_s <= MILLION_S)
 
 
 # -- details
@@ -132,13 +149,13 @@ def details(found: Found) -> Iterator[str]:
                 for one in grown
             ],
         )  # fmt: skip
-    if found.bulk is not None:
+    if found.million is not None and found.million.bulk is not None:
         yield "## All keys\n"
-        yield _bulk_table(found.bulk)
+        yield _bulk_table(found.million.bulk)
 
 
 def _bulk_table(bulk: Bulk) -> str:
-    """Return the table with the times of work on all keys of a strict store on five servers."""
+    """Return the table with the times of work on all keys of a strict store on four servers."""
     rows = [
         ["import from one Redis server, with its check", duration(bulk.import_s), f"{bulk.keys / bulk.import_s:,.0f}"],
         ["scan", duration(bulk.scan_s), f"{bulk.keys / bulk.scan_s:,.0f}"],
@@ -163,7 +180,7 @@ def _speed_table(speeds: Speeds) -> str:
     return table(["µs; and / redis-py's", *(head for what in whats for head in (what, ""))], rows)
 
 
-def _around(one: Minute, at: int) -> Iterator[str]:
+def _around(one: Outage, at: int) -> Iterator[str]:
     for second in AROUND:
         if not 0 <= at + second < len(one.seconds) or not one.seconds[at + second].count:
             yield "–"

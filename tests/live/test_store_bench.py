@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from collections import Counter
 from collections.abc import Sequence
 
 import pytest
 
-from bench.store import bulk, deaths, growth, page, speed
+from bench.store import deaths, growth, page, speed
 from bench.store.clients import KINDS
 from bench.store.load import Done, Lane
 
@@ -58,18 +59,18 @@ def test_what_is_read_amiss_is_seen() -> None:
     assert seen() == {"lost"}
 
 
-def test_a_minute_is_told_by_its_seconds() -> None:
+def test_an_outage_is_told_by_its_seconds() -> None:
     done = [
         Done(0.1, 0.001, hits=1),
         Done(1.2, 0.3, trouble="Gone"),
         Done(1.4, 0.1),
         Done(3.5, 0.001, "", "stale", 1, 1),
     ]
-    minute = deaths.summary(done, 1, 3)
-    assert [one.count for one in minute.seconds] == [1, 2, 0, 1]
-    assert (minute.struck.p99_s, minute.struck.failed) == (0.3, 1)
-    assert (minute.success, minute.hits, minute.longest_s) == (0.75, 0.5, 0.3)
-    assert (minute.troubles, minute.wrong) == (Counter(["Gone"]), Counter(["stale"]))
+    outage = deaths.summary(done, 1, 3)
+    assert [one.count for one in outage.seconds] == [1, 2, 0, 1]
+    assert (outage.struck.p99_s, outage.struck.failed) == (0.3, 1)
+    assert (outage.success, outage.hits, outage.longest_s) == (0.75, 0.5, 0.3)
+    assert (outage.troubles, outage.wrong) == (Counter(["Gone"]), Counter(["stale"]))
 
 
 @pytest.mark.slow
@@ -82,12 +83,15 @@ def test_what_is_measured_makes_a_page() -> None:
     assert not grown.wrong, grown
     assert 0 < grown.mover_bytes < len(ballast), "that is the mover's memory, and not ours"
     assert 0 < grown.copied <= grown.planned * 1.05, grown
-    found = page.Found(
-        speed.measure(rounds=1, round_s=0.001), {("strict", deaths.KILLED): strict}, grown, None, bulk.measure(2000)
-    )
+    many = growth.measure(2000, loaded=False, effort=1.0)
+    found = page.Found(speed.measure(rounds=1, round_s=0.001), {("strict", deaths.KILLED): strict}, grown, many)
     targets, details = page.targets(found), "\n".join(page.details(found))
     assert "| strict: one of five nodes SIGKILLed: wrong reads | 0 | 0 | holds |" in targets
     assert "| a node added under load: copied / planned | ≤ 1.05 |" in targets
+    assert "| strict, five nodes: set / redis-py's | ≤ 2 |" in targets
+    assert "| strict, five nodes: incr by 8 threads at once | 200 of 200 |" in targets
+    for what in ("import from one Redis server, with its check", "scan"):
+        assert re.search(rf"\| 2,000 keys: {what} \| all, [^|]+ \| 2,000, [^|]+ \| holds \|", targets)
     assert "2,000 keys" in details
     for name, kind in KINDS.items():
         assert f"| {kind.title} |" in details or (name == "memcached" and not shutil.which("memcached"))
