@@ -211,6 +211,21 @@ def test_patterns_and_timeouts_have_the_forms_of_django_redis(cache: Any) -> Non
     assert cache.ttl("ab") == pytest.approx(86_400, abs=600)
 
 
+def test_no_walk_through_all_keys_begins_while_the_servers_are_away(
+    cache: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def get(*_: object) -> None:
+        raise holdfast.Unavailable("no server answers")
+
+    cache.set("user:1", 1)
+    with monkeypatch.context() as away:
+        away.setattr(type(cache.store), "get", get)
+        for walk in (cache.clear, cache.keys, lambda: cache.delete_pattern("user:*")):
+            with pytest.raises(holdfast.Unavailable):
+                walk()
+    assert cache.keys() == ["user:1"]
+
+
 def test_a_function_that_asks_for_its_own_value_does_not_wait_for_itself(cache: Any) -> None:
     async def outer() -> Any:
         return await cache.aget_or_set("async", lambda: 1) + 1

@@ -191,7 +191,15 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
             self.store.delete_many(batch)
 
     def clear(self) -> None:
-        self.store.clear()
+        self._store_if_available().clear()
+
+    def _store_if_available(self) -> ShardedStore:
+        """Return the store for a walk through all keys, or raise `Unavailable` as quickly as `get` does.
+
+        In an outage, each such walk would wait for the servers anew.
+        """
+        self.store.get("holdfast:available")
+        return self.store
 
     # -- what django-redis has beyond Django's own caches
 
@@ -252,7 +260,8 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         pattern = re.sub(r"\\(.)|\[\^", lambda found: glob.escape(found[1]) if found[1] else "[!", search)
         matches = re.compile(fnmatch.translate(pattern)).match
         begins = re.split(r"[*?[\\]", search, maxsplit=1)[0]
-        names = (key.decode(errors="replace")[len(head) :] for key in self.store.scan((head + begins).encode()))
+        keys = self._store_if_available().scan((head + begins).encode())
+        names = (key.decode(errors="replace")[len(head) :] for key in keys)
         return (name for name in names if matches(name))
 
     def delete_pattern(self, pattern: str, version: int | None = None, itersize: int | None = None) -> int:
