@@ -1,5 +1,9 @@
 """A scheduler of APScheduler, as a user writes it. Type checkers find no error in it."""
 
+# pyright: strict
+# APScheduler has no type annotations of its own.
+# pyright: reportMissingTypeStubs=false, reportUnknownMemberType=false
+
 from apscheduler.schedulers.background import BackgroundScheduler
 
 import holdfast

@@ -1,5 +1,9 @@
 """Tasks of Celery, as a user writes them. Type checkers find no error in them."""
 
+# pyright: strict
+# Celery has no type annotations of its own.
+# pyright: reportMissingTypeStubs=false, reportUnknownMemberType=false, reportUnknownVariableType=false
+
 from typing import assert_type
 
 from celery import Celery

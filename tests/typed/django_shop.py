@@ -1,5 +1,9 @@
 """Views of Django, as a user writes them. Type checkers find no error in them."""
 
+# pyright: strict
+# Django has no type annotations of its own.
+# pyright: reportMissingTypeStubs=false
+
 from typing import assert_type
 
 from django.http import HttpRequest, HttpResponse

@@ -1,5 +1,7 @@
 """A FastAPI application, as a user writes it. Type checkers find no error in it."""
 
+# pyright: strict
+
 import asyncio
 from collections.abc import AsyncIterator
 from typing import Annotated, assert_type

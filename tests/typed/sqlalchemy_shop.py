@@ -1,5 +1,7 @@
 """Tables of SQLAlchemy, as a user writes them. Type checkers find no error in them."""
 
+# pyright: strict
+
 from typing import assert_type
 
 from sqlalchemy import CursorResult, create_engine, update
