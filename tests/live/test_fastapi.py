@@ -75,8 +75,7 @@ def served(app: Any) -> Iterator[httpx.Client]:
 def test_of_many_requests_one_charges_the_invoice_of_the_guide(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOLDFAST_URL", url)
     page: dict[str, Any] = {}
-    for block in blocks(ROOT / "docs/integrations/fastapi.md"):
-        exec(block.text, page)
+    exec(next(iter(blocks(ROOT / "docs/integrations/fastapi.md"))).text, page)  # later blocks have other applications
     with served(page["app"]) as http, ThreadPoolExecutor(10) as pool:
         charged = list(pool.map(lambda _: http.post("/invoices/7/charge").json(), range(20)))
     assert charged.count(True) == 1  # and who waited for too long was told so
