@@ -122,6 +122,14 @@ def test_a_blocking_client_loads_no_asyncio() -> None:
     assert not {"redis", "kazoo", "sqlite3", "click"} & set(loaded)
 
 
+def test_no_verb_needs_the_client_library_of_an_engine() -> None:
+    missing = ["redis", "kazoo", "psycopg", "pymysql", "pymongo", "boto3", "botocore", "kubernetes"]
+    verbs = [f"holdfast.cli.{file.stem}" for file in (ROOT / "cli").glob("*.py")]
+    code = f"import sys; sys.modules.update(dict.fromkeys({missing})); import {', '.join(verbs)}"
+    ran = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
+    assert (ran.returncode, ran.stderr) == (0, "")
+
+
 def test_no_files_import_each_other() -> None:
     """Neither directly nor over other files, and not for type checking alone."""
     modules = {

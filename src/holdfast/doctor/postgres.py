@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from ..engines.common.facts import EngineFacts, NodeFacts
-from ..engines.postgres.errors import create_schema
 from ..numbers import duration
 from .findings import Finding, clocks, fine, note, number, of_nodes, risky, unknown, unsafe
 
@@ -182,6 +181,8 @@ def rights(node: NodeFacts) -> Finding:
     says, check = node.says, "rights"
     if says["schema"] == "missing":
         if says["may_create_schema"] == "no":
+            from ..engines.postgres.errors import create_schema  # imports psycopg, which other engines do not need
+
             return unsafe(
                 check,
                 f"the schema for locks does not exist, and the user {says['user']} may not create it",
