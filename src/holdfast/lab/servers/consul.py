@@ -44,7 +44,7 @@ class ConsulServer(ServerProcess):
         return [program, "agent", "-config-file", str(self.folder / "settings.json")]
 
     def answers(self) -> bool:
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=2)
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=30)
         try:
             # A new leader accepts writes a moment after it was elected.
             connection.request("PUT", "/v1/kv/ready", "yes", {"X-Consul-Token": self.token} if self.token else {})

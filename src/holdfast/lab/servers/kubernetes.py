@@ -86,7 +86,7 @@ class KubernetesServer(ServerProcess):
 
     def answers(self) -> bool:
         try:
-            return self.request("GET", "/readyz", timeout_s=2)[0] == 200
+            return self.request("GET", "/readyz")[0] == 200  # which takes seconds if many clients are waiting
         except (ssl.SSLError, http.client.HTTPException):
             return False
 

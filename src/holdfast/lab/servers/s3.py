@@ -41,7 +41,7 @@ class S3Server(ServerProcess):
         return settings | quiet
 
     def answers(self) -> bool:
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=2)
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=30)
         try:
             connection.request("GET", "/minio/health/ready")
             return connection.getresponse().status == 200
