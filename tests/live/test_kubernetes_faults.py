@@ -86,6 +86,18 @@ def test_a_lease_outlives_a_time_in_which_everything_fails(api: RefusingApi, con
     lease.release()
 
 
+@pytest.mark.parametrize("is_ready", [False, True])
+def test_a_server_that_has_not_loaded_its_roles_yet_is_asked_again(
+    is_ready: bool, api: RefusingApi, connect: Connect
+) -> None:
+    """It may have become ready between its refusal and the question whether it is."""
+    client = connect()
+    client.ping()
+    api.refuse("GET", status=403, times=1 if is_ready else 4)
+    client.lock("x").acquire().release()
+    assert not api.refusals
+
+
 def test_a_watch_that_the_server_ends_begins_anew(api: RefusingApi, connect: Connect, observer: Look) -> None:
     """It says 410 if it has forgotten the version from which a watch wants to go on."""
     gone = {"type": "ERROR", "object": {"kind": "Status", "code": 410, "message": "too old resource version"}}

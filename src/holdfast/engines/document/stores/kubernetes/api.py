@@ -23,6 +23,9 @@ MAX_CONNECTIONS = 8
 LONGEST_PAUSE_S = 30.0
 """The longest pause that a client makes because the server asks for one."""
 
+NOT_READY = (403, 500, 503)
+"""The statuses of ``/readyz`` while a server starts. The right to ask for it comes from a role, too."""
+
 VERBS = ("get", "create", "update", "watch", "delete", "list")
 """The rights on the leases of its namespace that a client needs."""
 
@@ -60,6 +63,12 @@ class ApiServer:
         if status == 401:
             self.access.refused()
             self._pool.discard_idle()  # their certificate may have expired
+            status, headers, data = self._exchange(method, path, body, accept, until)
+        elif status == 403:
+            # A server that has just started refuses everybody, until it has loaded the roles.
+            if self._exchange("GET", "/readyz", None, "", until)[0] in NOT_READY:
+                refusal = self.error(status, parsed(data), None, is_write=False)
+                raise Unavailable(f"the API server is not ready, or does not say so: {refusal}")
             status, headers, data = self._exchange(method, path, body, accept, until)
         content = parsed(data)
         if status in (200, 201, 404, 409):
