@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import json
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from random import Random
 from typing import Any, ClassVar, TypeVar
 
@@ -14,7 +14,7 @@ from holdfast.engines.document.bells import signals_in
 from holdfast.engines.document.client import DocumentClient, Environment
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.names import bell_of
-from holdfast.engines.document.steps import Call, Pause
+from holdfast.engines.document.steps import Call, Pause, Steps, TakeTurn
 from holdfast.engines.document.store import Document
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.memory import MemoryEngine
@@ -139,11 +139,13 @@ class DocumentLink:
                 replies.append(error)
         return replies
 
-    async def _run(self, operation: Generator[Call | Pause, Any, T], until: float) -> T:
+    async def _run(self, operation: Steps[T], until: float) -> T:
         try:
             step = next(operation)
             while True:
-                if isinstance(step, Pause):
+                if isinstance(step, TakeTurn):  # safety must not depend on turns, so there are none here
+                    step = operation.send(None)
+                elif isinstance(step, Pause):
                     await self._sleep(min(step.pause_s, until - self._clock.now()))
                     step = operation.send(None)
                 else:

@@ -7,7 +7,7 @@ import os
 from typing import Any
 
 import pytest
-from engines import ASKING, EXCLUSIVE, SHARED
+from engines import ASKING, DOCUMENT_STORES, EXCLUSIVE, SHARED
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
@@ -154,7 +154,8 @@ def target_of(engine: str, request: pytest.FixtureRequest) -> Any:
 
 
 ALL = [*STORES, *(engine for engine in SHARED if engine not in EXCLUSIVE and engine != "kubernetes")]
-ALL.append(pytest.param("kubernetes", marks=pytest.mark.slow))  # each step takes some milliseconds
+# On these, each step takes some milliseconds.
+ALL += [pytest.param(engine, marks=pytest.mark.slow) for engine in ("kubernetes", *DOCUMENT_STORES)]
 
 
 @pytest.mark.timeout(900)  # many small steps, which a busy machine does slowly

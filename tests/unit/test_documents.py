@@ -7,8 +7,10 @@ import itertools
 import os
 import signal
 import threading
+import time
 from collections import Counter
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
@@ -17,12 +19,12 @@ import holdfast
 import holdfast.aio
 from holdfast.contract import TOMBSTONE_S
 from holdfast.engines.common.queue_change import QueueChange, QueueTime
-from holdfast.engines.document import DocumentStore, Throttled, client
+from holdfast.engines.document import DocumentStore, Throttled, client, write_turns
 from holdfast.engines.document.client import DocumentClient, Environment
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.links import AT_ONCE, call_store
 from holdfast.engines.document.names import key_of
-from holdfast.engines.document.steps import Pause
+from holdfast.engines.document.steps import Pause, TakeTurn
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.document.timing import StoreClock
 from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
@@ -92,7 +94,9 @@ class Machine:
         try:
             step = next(operation)
             while True:
-                if isinstance(step, Pause):
+                if isinstance(step, TakeTurn):
+                    step = operation.send(None)
+                elif isinstance(step, Pause):
                     self.now += step.pause_s
                     step = operation.send(None)
                 else:
@@ -328,6 +332,69 @@ def test_a_free_lock_costs_one_write_to_acquire_and_one_to_release() -> None:
     one.enter("b")
     one.leave("b")
     assert store.calls == {"write": 2}
+
+
+class SlowStore(FaultyStore):
+    """Takes a moment for each write, so that writes of several threads overlap."""
+
+    def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
+        time.sleep(0.002)
+        return super().write(key, text, version, timeout_s)
+
+
+class SlowAsyncStore(FaultyStore):
+    """The same for tasks."""
+
+    async def read_async(self, *args: Any) -> Any:
+        return self.read(*args)
+
+    async def write_async(self, *args: Any) -> Any:
+        await asyncio.sleep(0.002)
+        return self.write(*args)
+
+
+@pytest.mark.parametrize("kind", [SlowStore, SlowAsyncStore])
+def test_threads_and_tasks_of_one_client_do_not_overtake_each_others_writes(
+    kind: type[FaultyStore], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(write_turns, "STUCK_S", 100.0)
+    store = kind()
+    engine = DocumentEngine(store)
+
+    async def main() -> None:
+        link = engine.async_link()
+        first, *others = (engine.enter(LOCK, Claim(f"c{number}", 1, 300.0, link.inbox), False) for number in range(41))
+        await link.call(first, 100)
+        store.calls.clear()
+        await asyncio.gather(*(link.call(request, 100) for request in others))
+        await link.close()
+
+    asyncio.run(main())
+    assert store.calls["write"] == 40
+
+
+def test_a_write_that_hangs_does_not_hold_up_the_other_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(write_turns, "STUCK_S", 0.01)
+    store, hangs, go_on = MemoryStore(), threading.Event(), threading.Event()
+    write = store.write
+
+    def hang(key: str, text: str, version: Any, timeout_s: float) -> Any:
+        monkeypatch.setattr(store, "write", write)
+        hangs.set()
+        go_on.wait()
+        return write(key, text, version, timeout_s)
+
+    with holdfast.connect(store, patience_s=100) as hf, ThreadPoolExecutor() as threads:
+        lease = hf.lock("x", ttl_s=300).acquire()
+        monkeypatch.setattr(store, "write", hang)
+        waiter = threads.submit(lambda: hf.lock("x").acquire().release())
+        hangs.wait()
+        try:
+            lease.release()
+            assert not queue_of(store)
+        finally:
+            go_on.set()
+        waiter.result()
 
 
 def requests_per_hand_over(waiting: int) -> float:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import TypeVar
 
 from ...contract import Capabilities, Request
 from ...errors import OutcomeUnknown
@@ -28,7 +28,7 @@ from ..common.queue_change import QueueChange
 from .client import DocumentClient, Outcome
 from .contents import CellState
 from .links import AsyncDocumentLink, DocumentLink
-from .steps import Steps
+from .steps import Steps, TakeTurn
 from .store import DocumentStore
 
 T = TypeVar("T")
@@ -81,14 +81,16 @@ class DocumentEngine:
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
         def body(client: DocumentClient, until: float) -> Steps[ClaimStatus]:
+            yield TakeTurn(turnstile.address, is_urgent=False)
             # A caller that does not wait cannot observe whether the holder is dead. The next one can go on from here.
-            return client.change_queue(
+            status = yield from client.change_queue(
                 turnstile,
                 lambda change, _: change.enter(claim, nowait),
                 until,
                 told=lambda status: {claim.id: status},
                 marks=nowait,
             )
+            return status
 
         return _request("enter", body)
 
@@ -101,6 +103,7 @@ class DocumentEngine:
         def body(client: DocumentClient, until: float) -> Steps[bool]:
             client.news.remove(turnstile, claim_id)
             try:
+                yield TakeTurn(turnstile.address, is_urgent=True)
                 return (yield from client.change_queue(turnstile, leave, until, is_urgent=True))
             finally:
                 if client.news.line is not None:
@@ -196,7 +199,8 @@ def _renew(turnstile: Turnstile, claims: Sequence[Claim]) -> Request[dict[str, C
         return {id: status if status.state is State.GONE else change.status(id) for id, status in found.items()}
 
     def body(client: DocumentClient, until: float) -> Steps[dict[str, ClaimStatus]]:
-        return client.change_queue(turnstile, renew, until, told=_same)
+        yield TakeTurn(turnstile.address, is_urgent=True)
+        return (yield from client.change_queue(turnstile, renew, until, told=_same))
 
     return _request("renew", body)
 
@@ -205,5 +209,5 @@ def _request(op: str, body: Body[T]) -> Request[T]:
     return Request(op, body, _same)
 
 
-def _same(reply: Any) -> Any:
+def _same(reply: T) -> T:
     return reply

@@ -10,6 +10,7 @@ import queue
 import random
 import threading
 import time
+import weakref
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
@@ -27,9 +28,10 @@ from .client import DocumentClient, Environment
 from .following import Following
 from .line import Line
 from .names import bell_of, key_of
-from .steps import Call, Pause, Steps
+from .steps import Call, Pause, Step, Steps, TakeTurn
 from .store import Document, DocumentStore
 from .timing import machine_id
+from .write_turns import WriteTurns
 
 T = TypeVar("T")
 
@@ -99,6 +101,7 @@ class DocumentLink:
         self._sleeps_until = NEVER_S
         self._threads: list[threading.Thread] = []
         self._closed = False
+        self._turns = WriteTurns()
         self._line = Line(self._store.advisory_locks, self.client.news.ahead, self._look_at)
         if type(self._store).advisory_locks is not DocumentStore.advisory_locks:
             self.client.news.line = self._line
@@ -124,13 +127,16 @@ class DocumentLink:
         """Run an operation on the store, and return its result."""
         until = clock.now() + timeout_s
 
-        def exchange(step: Call | Pause) -> Any:
+        def exchange(step: Step) -> Any:
             left_s = until - clock.now()
+            if isinstance(step, TakeTurn):  # the change itself gets at least half of the time
+                return turn.enter_context(self._turns.take(step.address, left_s / 2, is_urgent=step.is_urgent))
             if isinstance(step, Pause):
                 return time.sleep(max(0.0, min(step.pause_s, left_s)))
             return call_store(self._store, step, max(0.001, left_s))
 
-        return run(operation(until), exchange)
+        with contextlib.ExitStack() as turn:
+            return run(operation(until), exchange)
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         until = clock.now() + timeout_s
@@ -257,6 +263,7 @@ class AsyncDocumentLink:
         self._is_async = hasattr(store, "read_async")
         if self._is_async:
             self._link.client.news.line = None  # it would block the event loop
+        self._turns: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         self._at_once = asyncio.Semaphore(AT_ONCE)
         self._threads = ThreadPoolExecutor(AT_ONCE, "holdfast-document")
         # Leases are renewed in batches. These have threads of their own, so that they never wait behind other calls.
@@ -274,8 +281,10 @@ class AsyncDocumentLink:
             return await self._in_thread(self._link.call, request, timeout_s)
         until = clock.now() + timeout_s
 
-        async def exchange(step: Call | Pause) -> Any:
+        async def exchange(step: Step) -> Any:
             left_s = max(0.001, until - clock.now())
+            if isinstance(step, TakeTurn):
+                return await self._take_turn(step.address, left_s / 2, turn)
             if isinstance(step, Pause):
                 return await asyncio.sleep(min(step.pause_s, left_s))
             method = getattr(self._store, f"{step.method}_async", None)
@@ -286,7 +295,19 @@ class AsyncDocumentLink:
             except (HoldfastError, OSError) as error:
                 return _failure(self._store, step, error)
 
-        return request.parse(await run_async(request.body(self._link.client, until), exchange))
+        with contextlib.ExitStack() as turn:
+            return request.parse(await run_async(request.body(self._link.client, until), exchange))
+
+    async def _take_turn(self, address: str, timeout_s: float, turn: contextlib.ExitStack) -> None:
+        """Wait until no other task changes a queue, and keep others waiting until ``turn`` is closed.
+
+        After ``timeout_s`` seconds, go on without a turn.
+        """
+        lock = self._turns.setdefault(address, asyncio.Lock())
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await lock.acquire()
+                turn.callback(lock.release)
 
     async def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
         if not self._is_async:

@@ -21,8 +21,17 @@ class Pause(NamedTuple):
     pause_s: float
 
 
-Steps = Generator[Call | Pause, Any, T]
-"""An operation that yields calls and pauses, receives the replies, and returns a result."""
+class TakeTurn(NamedTuple):
+    """A hint to wait until no other operation of this client changes a queue. The turn ends with the operation."""
+
+    address: str
+    is_urgent: bool
+
+
+Step = Call | Pause | TakeTurn
+
+Steps = Generator[Step, Any, T]
+"""An operation that yields steps, receives the replies, and returns a result."""
 
 Ask = Callable[..., Steps[Any]]
 """Takes the name of a store's method and its arguments, and returns the operation that calls it."""

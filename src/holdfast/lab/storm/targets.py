@@ -108,6 +108,15 @@ def _new_url(server: Any, ttl_s: float) -> str:
     return str(server.new_url())
 
 
+def _direct_url(server: Any, ttl_s: float) -> str:
+    return str(server.direct_url)
+
+
+def _session_url(server: Any, ttl_s: float) -> str:
+    """Return the URL of a server whose leases depend on a session, with the length of that session."""
+    return f"{server.url}?ttl_s={ttl_s:g}"
+
+
 def _observed_expiry_s(ttl_s: float) -> float:
     """Return how long a store without a clock keeps the locks of a dead process at most, in seconds."""
     # A client that first sees a lease when it is nearly over has to observe it for its whole length.
@@ -132,11 +141,9 @@ SITES = {
     "quorum": StormSite("a quorum of three Redis", _quorum),
     "postgres": StormSite("PostgreSQL", _postgres),
     "etcd": StormSite("etcd", EtcdServer, least_ttl_s=2.0, expiry_s=_etcd_expiry_s),
-    "zookeeper": StormSite(
-        "ZooKeeper", _zookeeper, expiry_s=_session_expiry_s, url=lambda server, ttl_s: f"{server.url}?ttl_s={ttl_s:g}"
-    ),
+    "zookeeper": StormSite("ZooKeeper", _zookeeper, expiry_s=_session_expiry_s, url=_session_url),
     "mysql": StormSite("MySQL", MySqlServer),
-    "mongodb": StormSite("MongoDB", _mongodb, expiry_s=_observed_expiry_s, url=lambda server, _: server.direct_url),
+    "mongodb": StormSite("MongoDB", _mongodb, expiry_s=_observed_expiry_s, url=_direct_url),
     "kubernetes": StormSite("Kubernetes", KubernetesServer, expiry_s=_observed_expiry_s, url=_new_url),
     "dynamodb": StormSite(
         "DynamoDB (dynalite)", DynamoServer, expiry_s=_observed_expiry_s, url=_new_url, environment=local_credentials
