@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import subprocess
 import sys
 import threading
@@ -21,6 +22,7 @@ def test_a_handler_may_release_and_acquire_locks_in_the_middle_of_a_call(
     engine: str, request: pytest.FixtureRequest
 ) -> None:
     assert use_in_handlers(request.getfixturevalue(f"{engine}_url"), every=61) > 5
+    gc.collect()  # warns of sockets that were left open
 
 
 def test_a_finalizer_may_release_a_lock_in_the_thread_that_receives_zookeepers_replies(zookeeper_url: str) -> None:

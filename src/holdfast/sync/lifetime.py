@@ -72,11 +72,13 @@ class ClientBase(pickling.OneInProcess):
                 session.renewer.helper = self._helper and self._helper()
                 session.sticky_leases = StickyLeases(session)
                 _close_at_exit_of_child(os.getpid())
-                if self._live is None:  # otherwise a signal handler has opened a session meanwhile
+                if self._live is None:
                     self._live = session
                     _sessions.add(session)
                     termination.watch(self.capabilities, session)
                     session.held_leases.inherit(self._inherited)
+                else:  # a signal handler has opened another session meanwhile
+                    close_session(session)
             return self._live
 
     def _new_session(self) -> Session:
