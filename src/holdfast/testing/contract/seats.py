@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any, TypeVar
 
+from ...clock import monotonic
 from ...contract import Engine, Request
 from ...model import (
     ADMITTED,
@@ -39,9 +40,9 @@ def eventually(condition: Callable[[], object], timeout_s: float = 60.0, what: s
 
     The timeout is generous, so that a busy machine fails no test.
     """
-    until = time.monotonic() + timeout_s
+    until = monotonic() + timeout_s
     while not condition():
-        assert time.monotonic() < until, what or "the condition never came true"
+        assert monotonic() < until, what or "the condition never came true"
         time.sleep(0.005)
 
 

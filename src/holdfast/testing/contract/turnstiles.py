@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 
 import pytest
 
+from ...clock import monotonic
 from ...errors import Misuse
 from ...model import ADMITTED, UNBOUNDED, ClaimStatus, State, Turnstile
 from .seats import Seat, eventually
@@ -300,7 +300,7 @@ def test_others_are_told_to_look_when_the_one_just_ahead_would_be_gone(seat: Sea
 
 @pytest.mark.queue
 def test_a_look_shows_who_and_since_when(seat: Seat) -> None:
-    began = time.monotonic()
+    began = monotonic()
     entered = seat.enter(THREE, seat.claim("a", 2, ttl_s=39.0, owner="host:1", payload=b"\x00pay"))
     seat.enter(THREE, seat.claim("b", 2))
     stand = seat.look(THREE)
@@ -310,7 +310,7 @@ def test_a_look_shows_who_and_since_when(seat: Seat) -> None:
         "a", entered.token, 2, True, "host:1", b"\x00pay",
     )  # fmt: skip
     # Some servers report ages in whole seconds, or by a clock of their own.
-    assert 0 <= a.age_s < time.monotonic() - began + 5
+    assert 0 <= a.age_s < monotonic() - began + 5
     assert 0 < a.remaining_s <= 39.0
     assert (b.id, b.admitted) == ("b", False)
     assert seat.look(MUTEX).claims == ()
