@@ -241,8 +241,8 @@ ready()
 signal.raise_signal(signal.SIGTERM)
 """
     with run(program, redis_url) as process:
-        assert "most recent call first" in process.communicate(timeout=60)[0]
-        assert process.returncode == 0
+        assert "most recent call first" in process.stdout.read()  # `communicate` would miss what is buffered already
+        assert process.wait(60) == 0
 
 
 def test_an_engine_that_does_not_answer_keeps_no_process_alive(redis_server: RedisServer) -> None:

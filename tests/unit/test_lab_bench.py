@@ -224,9 +224,9 @@ def test_calls_are_the_commands_that_a_redis_is_sent(redis_session: RedisServer,
 
 
 def commands(server: RedisServer) -> int:
-    """How many scripts it was asked to run."""
+    """Return how many scripts the server has run, and how often HDEL, which releases a lock that nobody waits for."""
     said = server.command("INFO", "commandstats").decode()
-    return sum(int(count) for count in re.findall(r"cmdstat_(?:eval|evalsha|fcall):calls=(\d+)", said))
+    return sum(int(count) for count in re.findall(r"cmdstat_(?:eval|evalsha|fcall|hdel):calls=(\d+)", said))
 
 
 def test_the_page_about_waiting_shows_the_chart() -> None:
