@@ -11,8 +11,8 @@ import pytest
 from apis import Api, go
 
 from holdfast import AcquireTimeout, Misuse
-from holdfast.core.hand_over import is_named
-from holdfast.model import Claim, Turnstile
+from holdfast.core.hand_over_requests import is_named
+from holdfast.model import UNBOUNDED, Claim, Turnstile
 
 SEAT = Turnstile("election", "e", 1, announces=True)
 
@@ -35,11 +35,32 @@ async def until(holds: Callable[[], Any]) -> None:
 
 def stand_by(hf: Any, id: str) -> None:
     """Put a candidate into the queue that never does anything itself."""
-    hf.engine.blocking_link().call(hf.engine.enter(SEAT, Claim(id, 1, 900.0, "", f"host-{id}:1"), False), 1.0)
+    hf.engine.blocking_link().call(hf.engine.enter(SEAT, Claim(id, 1, 86_400.0, "", f"host-{id}:1"), False), 1.0)
+
+
+def election_of(hf: Any, owner: str) -> Any:
+    """Return the election as another process with this name sees it."""
+    other = hf.other()
+    other.session.owner = owner
+    return other.election("e")
+
+
+async def candidate(api: Api, hf: Any, owner: str) -> Any:
+    """Let another process campaign. Return the future of its leadership as soon as it waits."""
+    before, election = len(waiting(hf)), election_of(hf, owner)
+    campaign = begin(api, election.campaign)
+    await until(lambda: len(waiting(hf)) > before)
+    return campaign
+
+
+def requests_of(hf: Any) -> list[str]:
+    """Return the ids of the requests to hand over that the engine has."""
+    queue = hf.engine.queues.get("handover:e")
+    return [] if queue is None else list(queue.claims)
 
 
 def waiting(hf: Any) -> list[str]:
-    return [id for id, one in hf.engine.queues[SEAT.address].claims.items() if not one.admitted]
+    return [id for id, one in list(hf.engine.queues[SEAT.address].claims.items()) if not one.admitted]
 
 
 def test_the_next_candidate_leads_only_when_the_leader_has_stopped_its_work(api: Api) -> None:
@@ -78,16 +99,89 @@ def test_a_leader_is_not_disturbed_while_nobody_could_follow_it(api: Api) -> Non
     api.run(scenario)
 
 
-def test_a_candidate_that_is_named_gets_ahead_of_the_others(api: Api) -> None:
+def test_the_candidates_before_the_named_one_let_it_pass_and_none_is_evicted(api: Api) -> None:
     async def scenario(hf: Any) -> None:
+        first = await go(election_of(hf, "a").campaign())
+        b, c, d = [await candidate(api, hf, owner) for owner in "bcd"]
+        queued = waiting(hf)
+        asked = begin(api, lambda: hf.other().election("e").hand_over("d"))
+        await until(lambda: requests_of(hf))
+        assert waiting(hf) == queued, "a candidate that is removed may have begun to lead a moment before"
+        await go(first.resign())
+        await until(lambda: asked.done() and d.done() and len(waiting(hf)) == 2)
+        assert (asked.result().owner, b.done(), c.done()) == ("d", False, False)
+        assert len(await go(hf.election("e").history())) == 2
+        await go(d.result().resign())
+        await until(lambda: b.done() or c.done())
+
+    api.run(scenario)
+
+
+def test_of_two_requests_that_name_different_candidates_the_older_one_comes_first(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        first = await go(election_of(hf, "a").campaign())
+        b, c = [await candidate(api, hf, owner) for owner in "bc"]
+        for_c = begin(api, lambda: hf.other().election("e").hand_over("c"))
+        await until(lambda: requests_of(hf))
+        for_b = begin(api, lambda: hf.other().election("e").hand_over("b"))
+        await until(lambda: len(requests_of(hf)) == 2)
+        await go(first.resign())
+        await until(lambda: b.done() or c.done())
+        assert not b.done()
+        await until(for_c.done)
+        await go(c.result().resign())
+        await until(b.done)
+        await until(for_b.done)
+
+    api.run(scenario)
+
+
+def test_a_leader_that_is_elected_again_has_not_handed_over(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        election = election_of(hf, "a")
+        first = await go(election.campaign())
+        stand_by(hf, "b")
+        asked = begin(api, lambda: hf.other().election("e").hand_over())
+        await until(lambda: requests_of(hf))
+        hf.engine.blocking_link().call(hf.engine.leave(SEAT, "b", False), 1.0)
+        await go(first.resign())
+        again = await go(election.campaign())
+        end = hf.clock.now() + 20
+        await until(lambda: asked.done() or hf.clock.now() >= end)
+        assert not asked.done()
+        requests: list[Any] = []
+        again.on_hand_over(requests.append)
+        await candidate(api, hf, "c")
+        await until(lambda: requests)
+        await go(again.resign())
+        await until(asked.done)
+        assert asked.result().owner == "c"
+
+    api.run(scenario)
+
+
+def test_a_leader_that_is_elected_after_the_call_is_not_asked(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        asked, end = begin(api, lambda: hf.other().election("e").hand_over()), hf.clock.now() + 1
+        await until(lambda: hf.clock.now() >= end)  # the call moves the clock once it waits
         first = await go(hf.election("e").campaign())
-        first.on_hand_over(lambda request: None)
-        for id in ("b", "c", "d"):
-            stand_by(hf, id)
-        with pytest.raises(AcquireTimeout, match="still leads election:e"):
-            await go(hf.other().election("e").hand_over("host-c", timeout_s=20))
-        assert waiting(hf) == ["c", "d"]
-        assert first.is_leader
+        await until(asked.done)
+        assert asked.result().token == first.token
+
+    api.run(scenario)
+
+
+def test_a_request_that_was_lost_is_made_again(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        await go(hf.election("e").campaign())
+        stand_by(hf, "b")
+        asked = begin(api, lambda: hf.other().election("e").hand_over())
+        await until(lambda: requests_of(hf))
+        [lost] = requests_of(hf)
+        requests = Turnstile("handover", "e", UNBOUNDED, announces=True)
+        hf.engine.blocking_link().call(hf.engine.leave(requests, lost, True), 1.0)
+        await until(lambda: requests_of(hf))
+        asked.cancel()
 
     api.run(scenario)
 
@@ -97,9 +191,8 @@ def test_another_candidate_than_the_named_one_does_not_keep_the_lead(api: Api) -
         first = await go(hf.election("e").campaign())
         stand_by(hf, "b")
         asked = begin(api, lambda: hf.other().election("e").hand_over("host-b", stay_out_s=60))
-        await until(lambda: any("handover" in address for address in hf.engine.queues))
-        third = begin(api, lambda: hf.other().election("e").campaign(b"third"))
-        await until(lambda: len(waiting(hf)) == 2)
+        await until(lambda: requests_of(hf))
+        third = await candidate(api, hf, "third")
         hf.engine.blocking_link().call(hf.engine.leave(SEAT, "b", False), 1.0)  # the named one dies
         await go(first.resign())
         await until(third.done)
@@ -119,16 +212,15 @@ def test_a_request_is_for_one_leader_and_not_for_those_after_it(api: Api) -> Non
         first = await go(hf.election("e").campaign())
         stand_by(hf, "b")
         asked = begin(api, lambda: hf.other().election("e").hand_over())
-        await until(lambda: any("handover" in address for address in hf.engine.queues))
-        third = begin(api, lambda: hf.other().election("e").campaign(b"third"))
-        await until(lambda: len(waiting(hf)) == 2)
+        await until(lambda: requests_of(hf))
+        third = await candidate(api, hf, "third")
         requests: list[Any] = []
         await go(first.resign())
         hf.engine.blocking_link().call(hf.engine.leave(SEAT, "b", False), 1.0)
         await until(third.done)
         third.result().on_hand_over(requests.append)
         await until(asked.done)
-        assert asked.result().payload == b"third"
+        assert asked.result().owner == "third"
         assert (requests, third.result().is_leader) == ([], True)
 
     api.run(scenario)

@@ -12,6 +12,7 @@ from ..core.claim_state import ClaimState
 from ..core.election import Candidacy, Candidate, ElectionRules, Leader, LeadershipBase
 from ..core.hand_over import HandOverRequest
 from ..core.locks import lease as leases
+from ..core.locks.options import deadline, timeout_until
 from ..core.session import Session
 from .lease import Lease
 from .lifetime import AsyncClientBase
@@ -46,10 +47,12 @@ class Election:
         The caller is no candidate then.
         """
         session = self._client.session
-        claim_state, term = elections.candidate(session, self._rules, payload), Candidacy(payload)
-        leadership = Leadership(session, claim_state, term)
-        await elections.campaign(session, claim_state, term, timeout_s)
-        return leases.hand_out(leadership)
+        give_up_at = deadline(session.runtime, timeout_s)
+        while True:
+            claim_state, term = elections.candidate(session, self._rules, payload), Candidacy(payload)
+            leadership = Leadership(session, claim_state, term)
+            if await elections.campaign(session, claim_state, term, timeout_until(session.runtime, give_up_at)):
+                return leases.hand_out(leadership)
 
     async def leader(self, timeout_s: float | None = None) -> Leader | None:
         """Return the present leader, or None if there is none.
@@ -80,7 +83,7 @@ class Election:
         of yours does with `Leadership.on_hand_over`.
 
         Raises `AcquireTimeout` if no other candidate, or not the named one, leads after ``timeout_s`` seconds. A leader
-        that is stopping its work by then still hands over.
+        that is stopping its work by then still resigns, and the candidate that has waited longest follows it.
         """
         return await hand_over.hand_over(self._client.session, self._rules, to, stay_out_s, timeout_s)
 

@@ -21,6 +21,7 @@ from .cell import CellOpening
 from .changes import ChangeStep, FailoverChange
 from .claim_state import ClaimState
 from .groups.watch import Watch
+from .hand_over_requests import is_another_named
 from .leadership_record import RESIGNED, LeadershipRecord, first_record
 from .locks import lease as leases
 from .locks.lease import LeaseBase
@@ -99,6 +100,10 @@ def rules(engine: Capabilities, name: str, ttl_s: float | None, on_unsure: OnUns
 # -- leading
 
 
+class _AnotherIsNamed(HoldfastError):
+    """Makes a candidate give up its turn, because a request to hand over names another one."""
+
+
 class Candidacy:
     """A process's attempt to become the leader of an election."""
 
@@ -117,6 +122,8 @@ class Candidacy:
         """
         await QUEUE.take(session, claim_state, deadline)
         admitted_at = session.runtime.wall()
+        if await is_another_named(session, claim_state.turnstile, deadline):
+            raise _AnotherIsNamed("this candidate gave up its turn")
         try:
             self._opening = await cells.open_cell(session, claim_state.turnstile.address, claim_state, deadline)
             before = LeadershipRecord.load(self._opening.value)
@@ -190,10 +197,17 @@ def candidate(session: Session, rules: ElectionRules, payload: bytes) -> ClaimSt
     return claim_state
 
 
-async def campaign(session: Session, claim_state: ClaimState, term: Candidacy, timeout_s: float | None) -> None:
-    """Wait until this process leads the election. If that fails, it leaves the queue of candidates."""
-    # If that fails, the process leaves the queue of candidates.
-    await leases.acquire(session, claim_state, term, timeout_s)
+async def campaign(session: Session, claim_state: ClaimState, term: Candidacy, timeout_s: float | None) -> bool:
+    """Wait until this process leads the election, and return True. If that fails, it leaves the queue of candidates.
+
+    Return False if it gave up its turn for a candidate that a request to hand over names. The caller then campaigns
+    again with a new claim, since a delayed request to leave the queue could still remove the old one.
+    """
+    try:
+        await leases.acquire(session, claim_state, term, timeout_s)
+    except _AnotherIsNamed:
+        return False
+    return True
 
 
 class LeadershipBase(LeaseBase):

@@ -3,26 +3,27 @@
 Whoever wants another leader puts a request into a queue of its own, where the leader sees it. The request names the
 present leader, so that the next one ignores it. The leader stops its work and resigns, and only then the next candidate
 is elected. So a hand-over never has two leaders, in contrast to an eviction.
+
+If the request names the next leader, each candidate before that one goes to the end of the queue when its turn comes.
+The process that asks must not remove these candidates itself: one of them may have begun to lead since it looked.
 """
 
 from __future__ import annotations
 
 import contextlib
-import json
 import math
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from ..contract import Capabilities
-from ..errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, Unsupported, shown
+from ..errors import AcquireTimeout, HoldfastError, LeaseLost, Misuse, shown
 from ..messages import get_logger
-from ..model import NEVER_S, UNBOUNDED, ClaimView, Signal, Turnstile
+from ..model import NEVER_S, Signal, Turnstile
 from . import election
 from .claim_state import ClaimState
 from .election import ElectionRules, Leader
-from .eviction import remove_claim
 from .groups import group
 from .groups.watch import Watch
+from .hand_over_requests import StoredRequest, is_named, read_requests, requests_turnstile
 from .locks.options import deadline
 from .session import Session
 
@@ -36,20 +37,13 @@ BEGINNING_S = 0.01
 
 
 class HandOverRequest(NamedTuple):
-    """A request to the leader of an election to resign, so that another process can lead."""
+    """A request to the leader of an election to resign, so that another process can lead.
 
-    # The leader should not campaign again for `stay_out_s` seconds.
+    ``owner`` is the process that asks. The leader should not campaign again for ``stay_out_s`` seconds.
+    """
 
     owner: str
     stay_out_s: float
-
-
-def requests_turnstile(engine: Capabilities, elected: Turnstile) -> Turnstile:
-    """Return the queue in which the leader of an election finds the requests to hand over."""
-    # Raises `Unsupported` if the engine has no such queues.
-    if not engine.groups:
-        raise Unsupported(f"the {engine.engine} engine has no groups, so a leader on it cannot be asked to hand over")
-    return Turnstile("handover", elected.name, UNBOUNDED, announces=True)
 
 
 # -- the leader
@@ -63,6 +57,8 @@ def call_on_request(session: Session, claim_state: ClaimState, callback: Callabl
 
 
 class _WatchEnder:
+    """A mailbox that ends a watch when it gets a signal."""
+
     def __init__(self, watch: Watch[Any]) -> None:
         self._watch = watch
 
@@ -76,9 +72,10 @@ async def _wait_for_request(
     """Wait until another process asks this leader to resign, and then call a function."""
 
     async def read() -> tuple[HandOverRequest | None, float]:
-        snapshot = await session.call(session.engine.look(turnstile))
-        requests = (_parse(claim, claim_state.claim.id) for claim in snapshot.claims)
-        return next((one for one in requests if one is not None), None), NEVER_S
+        for request in await read_requests(session, claim_state.turnstile):
+            if request.leader == claim_state.claim.id:
+                return HandOverRequest(request.owner, request.stay_out_s), NEVER_S
+        return None, NEVER_S
 
     watch = Watch(session, turnstile, read)
     ender = _WatchEnder(watch)
@@ -101,15 +98,6 @@ async def _wait_for_request(
         await watch.stop()
 
 
-def _parse(claim: ClaimView, leader_id: str) -> HandOverRequest | None:
-    """Parse a request to the leader of an election to resign."""
-    with contextlib.suppress(ValueError, TypeError, LookupError, AttributeError):
-        fields: dict[str, Any] = json.loads(claim.payload)
-        if fields["leader"] == leader_id:
-            return HandOverRequest(claim.owner, float(fields.get("stay_out_s", 0)))
-    return None
-
-
 # -- the process that asks
 
 
@@ -118,7 +106,7 @@ async def hand_over(
 ) -> Leader:
     """Ask the leader of an election to resign, and return the next leader once it leads.
 
-    ``to`` names the candidate that shall lead next; the candidates before it have to queue again. If another one leads
+    ``to`` names the candidate that shall lead next; the candidates before it queue again. If another one leads
     all the same, it is asked to hand over, too. Raises `AcquireTimeout` if the wanted candidate does not lead in time.
     The request is withdrawn then.
     """
@@ -135,13 +123,16 @@ async def hand_over(
 
 
 class _QueueState(NamedTuple):
-    """The leader of an election, and the candidates that wait, in order."""
+    """The leader of an election, and the owners of the waiting candidates by their ids, in order.
 
-    # `began` is whether the leader has published that it leads.
+    ``began`` is whether the leader has published that it leads. ``asked`` is the id of the leader for which this
+    process has a request on the engine, or empty.
+    """
 
     leader: Leader | None
     began: bool
-    waiting: tuple[tuple[str, str], ...]
+    waiting: dict[str, str]
+    asked: str
 
 
 class _Asking:
@@ -153,26 +144,33 @@ class _Asking:
         self._requests = requests_turnstile(session.engine.capabilities, rules.turnstile)
         self._to = to
         self._stay_out_s = stay_out_s
-        self._former = ""  # the id of the leader that shall be followed by another
-        self._asked = ""  # the id of the leader that was asked to resign
+        self._former: Leader | None = None  # the leader at the first look
+        self._rivals: set[str] = set()  # the ids of the candidates that waited behind that leader
+        self._asked = ""  # the id of the leader that ``_request`` is for
         self._request: ClaimState | None = None
 
     async def wait(self, until: float) -> Leader:
         """Ask the leader to resign as soon as another candidate can follow, and return the next leader."""
         watch = Watch(self._session, self._rules.turnstile, self._look)
-        seen = _QueueState(None, False, ())
+        seen: _QueueState | None = None
         try:
             while changed := await watch.next_change(until):
+                if seen is None:
+                    self._former = changed[0].leader
                 seen = changed[0]
-                if seen.leader is None or not seen.began:
+                if seen.leader is None:
                     continue
-                self._former = self._former or seen.leader.id
+                if self._former is not None and seen.leader.id == self._former.id:
+                    self._rivals |= seen.waiting.keys()
+                if not seen.began:
+                    continue
                 if self._is_wanted(seen.leader):
                     return seen.leader
-                if self._asked != seen.leader.id and await self._is_prepared(seen):
+                if seen.asked != seen.leader.id and self._can_follow(seen):
                     await self._ask(seen.leader)
         finally:
             await watch.stop()
+        assert seen is not None, "a watch reports its first state at once"
         raise AcquireTimeout(self._why_not(seen))
 
     async def withdraw(self) -> None:
@@ -184,7 +182,16 @@ class _Asking:
 
     def _is_wanted(self, leader: Leader) -> bool:
         """Return whether this leader is the named one or, if none was named, another one than at first."""
-        return leader.id != self._former if self._to is None else is_named(self._to, leader.owner)
+        return not self._is_former(leader) if self._to is None else is_named(self._to, leader.owner)
+
+    def _is_former(self, leader: Leader) -> bool:
+        """Return whether this is the process that led at first. It may have resigned and been elected again."""
+        # Several candidates may have the same owner, such as the threads of one process.
+        return self._former is not None and leader.owner == self._former.owner and leader.id not in self._rivals
+
+    def _can_follow(self, seen: _QueueState) -> bool:
+        """Return whether a candidate waits that may be the next leader."""
+        return any(self._to is None or is_named(self._to, owner) for owner in seen.waiting.values())
 
     async def _look(self) -> tuple[_QueueState, float]:
         leader = await election.leader(self._session, self._rules)
@@ -193,24 +200,16 @@ class _Asking:
         began = leader is not None and leader.since is not None
         if leader is not None and not began:
             end_s = min(end_s, BEGINNING_S)  # no signal comes when the leader writes its record
-        return _QueueState(leader, began, tuple((claim.id, claim.owner) for claim in snapshot.waiting)), end_s
-
-    async def _is_prepared(self, seen: _QueueState) -> bool:
-        if self._to is None:
-            return bool(seen.waiting)
-        position = next((at for at, (_, owner) in enumerate(seen.waiting) if is_named(self._to, owner)), None)
-        if position is None:
-            return False
-        for claim_id, _ in reversed(seen.waiting[:position]):
-            await remove_claim(self._session, self._rules.turnstile, claim_id)
-        return position == 0
+        # A request ends with its lease, for example during an outage of the engine. It is made again then.
+        asked = "" if self._request is None or self._request.ended else self._asked
+        return _QueueState(leader, began, {claim.id: claim.owner for claim in snapshot.waiting}, asked), end_s
 
     async def _ask(self, leader: Leader) -> None:
         await self.withdraw()
         session = self._session
         # If the named candidate was not ready in time, a third one leads now. It may stand by again at once.
-        stay_out_s = self._stay_out_s if leader.id == self._former else 0.0
-        payload = json.dumps({"leader": leader.id, "stay_out_s": stay_out_s}).encode()
+        stay_out_s = self._stay_out_s if self._is_former(leader) else 0.0
+        payload = StoredRequest(session.owner, leader.id, self._to, stay_out_s).dump()
         self._request = group.new_member(session, self._requests, payload, None)
         await group.join(session, self._request)
         self._asked = leader.id
@@ -219,18 +218,15 @@ class _Asking:
         address = self._rules.turnstile.address
         if seen.leader is None:
             return f"nobody leads {address}"
+        if not seen.began:
+            return f"{seen.leader.owner} is next to lead {address}, but has not begun; it may be paused or dead"
         if self._asked == seen.leader.id:
             return (
-                f"{seen.leader.owner} still leads {address}. If it is stopping its work, it hands over when that is "
-                "done. If not, its program takes no such requests, or it hangs: stop that process, or evict it. After "
-                "an eviction, two may lead for a moment"
+                f"{seen.leader.owner} still leads {address}. If it is stopping its work, the candidate that has waited "
+                "longest leads when that is done. If not, its program takes no such requests, or it hangs: stop that "
+                "process, or evict it. After an eviction, two may lead for a moment"
             )
         who = "no other candidate" if self._to is None else f"no candidate {shown(self._to)}"
-        others = ", ".join(owner for _, owner in seen.waiting[:5])
-        instead = f"; {seen.leader.owner} leads now" if seen.leader.id != self._former else ""
+        others = ", ".join(list(seen.waiting.values())[:5])
+        instead = "" if self._is_former(seen.leader) else f"; {seen.leader.owner} leads now"
         return f"{who} stands by for {address}" + (f"; these do: {others}" if others else "") + instead
-
-
-def is_named(name: str, owner: str) -> bool:
-    """Return whether ``name`` is the name of a candidate or of its host."""
-    return name in (owner, owner.rpartition(":")[0])

@@ -10,10 +10,10 @@ from dataclasses import dataclass
 
 from ..contract import Capabilities
 from ..errors import HoldfastError, LeaseLost, Misuse, Unsupported, shown
-from ..model import NEVER_S, UNBOUNDED, Turnstile, check_name
+from ..model import UNBOUNDED, Turnstile, check_name
 from .claim_state import ClaimState
 from .locks import lease as leases
-from .locks.options import QUEUE, check_ttl, deadline
+from .locks.options import QUEUE, check_ttl, deadline, timeout_until
 from .session import Session
 
 
@@ -47,9 +47,8 @@ async def wait(session: Session, rules: RateLimitRules, timeout_s: float | None)
     """Wait until the limit allows one more call. Raises `AcquireTimeout`."""
     give_up_at = deadline(session.runtime, timeout_s)
     while True:
-        left_s = None if give_up_at == NEVER_S else max(0.0, give_up_at - session.runtime.now())
         permit = _new_permit(session, rules)
-        await leases.acquire(session, permit, QUEUE, left_s)
+        await leases.acquire(session, permit, QUEUE, timeout_until(session.runtime, give_up_at))
         if await _keep(session, permit):
             return
 

@@ -223,6 +223,11 @@ def deadline(runtime: Runtime, timeout_s: float | None) -> float:
     return NEVER_S if timeout_s is None else runtime.now() + timeout_s
 
 
+def timeout_until(runtime: Runtime, give_up_at: float) -> float | None:
+    """Return the timeout for a call that has to give up at this time; None if the time is infinite."""
+    return None if give_up_at == NEVER_S else max(0.0, give_up_at - runtime.now())
+
+
 def check_patience(patience_s: float) -> float:
     """Raise `Misuse` unless ``patience_s`` is a positive number of seconds, else return it."""
     if not (_is_number(patience_s) and 0 < patience_s < math.inf):

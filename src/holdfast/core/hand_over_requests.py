@@ -1,0 +1,74 @@
+"""Requests to hand over the lead of an election: how they are stored, and what they mean for leaders and candidates.
+
+A request is the payload of a claim in a queue of its own, so it ends with the lease of the process that asks.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from typing import Any, NamedTuple
+
+from ..contract import Capabilities
+from ..errors import Unsupported
+from ..model import NEVER_S, UNBOUNDED, Turnstile
+from .session import Session
+
+
+class StoredRequest(NamedTuple):
+    """A request to hand over, as it is stored on the engine.
+
+    ``owner`` is the process that asks, and ``leader`` the id of the leader that is asked. ``to`` names the candidate
+    that shall lead next, or is None if any may.
+    """
+
+    owner: str
+    leader: str
+    to: str | None
+    stay_out_s: float
+
+    def dump(self) -> bytes:
+        """Encode the request as the payload of a claim, which has the owner already."""
+        return json.dumps({"leader": self.leader, "to": self.to, "stay_out_s": self.stay_out_s}).encode()
+
+
+def requests_turnstile(engine: Capabilities, elected: Turnstile) -> Turnstile:
+    """Return the queue with the requests to hand over an election. Raises `Unsupported` if the engine has none."""
+    if not engine.groups:
+        raise Unsupported(f"the {engine.engine} engine has no groups, so a leader on it cannot be asked to hand over")
+    return Turnstile("handover", elected.name, UNBOUNDED, announces=True)
+
+
+async def read_requests(session: Session, elected: Turnstile, give_up_at: float = NEVER_S) -> list[StoredRequest]:
+    """Return the requests to hand over an election, the oldest first. Requests that cannot be parsed are left out."""
+    look = session.engine.look(requests_turnstile(session.engine.capabilities, elected))
+    found: list[StoredRequest] = []
+    for claim in (await session.call(look, give_up_at)).claims:
+        with contextlib.suppress(ValueError, TypeError, LookupError):
+            fields: dict[str, Any] = json.loads(claim.payload)
+            found.append(StoredRequest(claim.owner, fields["leader"], fields.get("to"), float(fields["stay_out_s"])))
+    return found
+
+
+async def is_another_named(session: Session, elected: Turnstile, give_up_at: float) -> bool:
+    """Return whether a request names a waiting candidate as the next leader, so that this process must not lead.
+
+    If requests name different candidates, the oldest one counts. So two candidates never wait for each other.
+    """
+    if not session.engine.capabilities.groups:
+        return False
+    names = [request.to for request in await read_requests(session, elected, give_up_at) if request.to]
+    if not names:
+        return False
+    waiting = (await session.call(session.engine.look(elected), give_up_at)).waiting
+    for name in names:
+        if is_named(name, session.owner):
+            return False
+        if any(is_named(name, claim.owner) for claim in waiting):
+            return True
+    return False
+
+
+def is_named(name: str, owner: str) -> bool:
+    """Return whether ``name`` is the name of a candidate or of its host."""
+    return name in (owner, owner.rpartition(":")[0])
