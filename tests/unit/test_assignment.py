@@ -168,6 +168,22 @@ def test_what_all_have_declined_is_offered_to_who_comes_and_to_who_accepts_it_ag
     assert later.declined() == {5: ["w1"]}
 
 
+@pytest.mark.parametrize("seed", range(20))
+def test_any_mix_of_weights_refusals_and_absent_members_is_divided(seed: int) -> None:
+    chance = random.Random(seed)
+    for _ in range(100):
+        first, *others = workers(*(chance.randint(1, 3) for _ in range(chance.randint(1, 4))))
+        team = [first, *(one._replace(id="") if chance.random() < 0.3 else one for one in others)]
+        present = [number for number, one in enumerate(team) if one.id]
+        current = [chance.choice([NOBODY, *range(len(team))]) for _ in range(chance.randint(1, 8))]
+        refusals = {at: {number for number in present if chance.random() < 0.4} for at in range(len(current))}
+        refusals = {at: refused for at, refused in refusals.items() if refused}
+        for at, place in enumerate(share_out(current, [""] * len(current), team, refusals)):
+            able = set(present) - refusals.get(at, set())
+            is_kept_for_absent = place == current[at] and place not in (NOBODY, *present)
+            assert place in able or is_kept_for_absent or (place == NOBODY and not able)
+
+
 def test_a_member_that_leaves_takes_along_what_it_asked_for() -> None:
     team = workers(1, 1)
     asked = declined(Assignment.new(8).renewed(team), "id1", 3)

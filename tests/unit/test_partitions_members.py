@@ -424,3 +424,30 @@ def test_a_partition_whose_lease_is_released_goes_to_another_member(api: Api) ->
         assert bad in two.owned
 
     api.run(scenario)
+
+
+@pytest.mark.parametrize("steps", [("decline", "release"), ("release", "decline")], ids="-".join)
+def test_releasing_a_partition_that_is_declined_for_good_does_not_bring_it_back(api: Api, steps: list[str]) -> None:
+    async def scenario(hf: Any) -> None:
+        one = await joined(hf)
+        lease = one.owned[0]
+        for step in steps:
+            await go(getattr(lease, step)())
+        await go(hf.clock.advance(300))
+        assert 0 not in one.owned
+
+    api.run(scenario)
+
+
+def test_declining_for_good_replaces_an_earlier_time(api: Api) -> None:
+    async def scenario(hf: Any) -> None:
+        one = await joined(hf)
+        await go(one.owned[0].decline(for_s=60))
+        await go(hf.clock.advance(5))
+        await go(hf.partitions("p", COUNT).rebalance())
+        await go(hf.clock.advance(5))
+        await go(one.owned[0].decline())
+        await go(hf.clock.advance(300))
+        assert 0 not in one.owned
+
+    api.run(scenario)

@@ -217,14 +217,17 @@ async def prefer(
     session: Session,
     turnstile: Turnstile,
     ttl_s: float,
-    member_id: str,
+    last: Preference,
     change: Callable[[Preference], Preference],
     why: str,
 ) -> Assignment:
-    """Change how many or which partitions a process wants, and assign them again."""
+    """Change how many or which partitions a process wants, and assign them again.
+
+    ``last`` is what the process has asked for so far. It is used if the stored assignment has nothing for the process.
+    """
 
     def preferring(known: Assignment) -> Assignment:
-        return known.preferring(change(known.preference(member_id)))
+        return known.preferring(change(known.stored_preference(last.member) or last))
 
     return await _changed(session, turnstile, ttl_s, preferring, why)
 

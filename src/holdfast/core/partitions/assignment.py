@@ -80,7 +80,11 @@ class Assignment:
 
     def preference(self, member_id: str) -> Preference:
         """Return how many or which partitions a process has asked for."""
-        return next((one for one in self.preferences if one.member == member_id), Preference(member_id))
+        return self.stored_preference(member_id) or Preference(member_id)
+
+    def stored_preference(self, member_id: str) -> Preference | None:
+        """Return the entry of a process in ``preferences``, or None if it has none."""
+        return next((one for one in self.preferences if one.member == member_id), None)
 
     def preferring(self, preference: Preference) -> Assignment:
         """Record how many or which partitions a process wants. The owners stay the same."""

@@ -22,17 +22,14 @@ def share_out(
     if not workers:
         return [NOBODY] * len(places)
     present = [number for number, worker in enumerate(workers) if worker.id]
-    ownerless = {
-        partition
-        for partition, refused in refusals.items()
-        if places[partition] == NOBODY and all(number in refused for number in present)
-    }
+    refused_by_all = {at for at, refused in refusals.items() if all(number in refused for number in present)}
+    ownerless = {partition for partition in refused_by_all if places[partition] == NOBODY}
     free = _shares(len(places) - len(ownerless), counts(places, len(workers)), workers)
     moving: list[int] = []
     for partition, place in enumerate(places):
         if place != NOBODY and free[place]:
             free[place] -= 1
-        elif partition not in ownerless:
+        elif partition not in refused_by_all:  # such a partition stays without an owner, or with an absent one
             places[partition] = NOBODY
             moving.append(partition)
     for partition in [partition for partition in moving if partition in refusals]:

@@ -49,6 +49,7 @@ class PartitionObserver:
     ``member_id`` is the id of this member, and ``share`` has the partitions that it should own. If there are many
     members, most of them read only their own share. ``known`` is the last assignment that was read as a whole.
     ``preference`` has what this member has asked for, also after its lease has expired and it is no longer listed.
+    ``preference_is_missing`` is whether the last assignment was made without that.
     """
 
     def __init__(self, session: Session, group: Turnstile, mailbox: Mailbox) -> None:
@@ -57,6 +58,8 @@ class PartitionObserver:
         self.share: frozenset[int] = frozenset()
         self.transfers = TransferTracker(session, group.name)
         self.preference = Preference("")
+        self.preference_is_missing = False
+        self._preference_epoch = 0  # the assignment from which ``preference`` was taken
         self._session = session
         self._group = group
         self._lock = Turnstile("assign", group.name, 1, announces=True)
@@ -182,8 +185,14 @@ class PartitionObserver:
 
     def remember_preference(self, assignment: Assignment) -> None:
         """Remember what this member has asked for, if ``assignment`` has it."""
-        if any(worker.id == self.member_id for worker in assignment.workers):
-            self.preference = assignment.preference(self.member_id)
+        if not any(worker.id == self.member_id for worker in assignment.workers):
+            return
+        if self.preference.member == self.member_id and assignment.epoch < self._preference_epoch:
+            return  # another thread or task has changed the preference since ``assignment`` was read
+        stored = assignment.stored_preference(self.member_id)
+        self.preference_is_missing = stored is None and not self.preference.is_empty
+        if stored is not None:
+            self.preference, self._preference_epoch = stored, assignment.epoch
 
     def _store_share(self, found: stored_shares.StoredShare) -> None:
         """Process the list of partitions that this member should own."""

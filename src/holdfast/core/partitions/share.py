@@ -18,10 +18,10 @@ from ...runtime import Mailbox
 from ..claim_state import ClaimState
 from ..locks.lease import LeaseBase
 from ..session import Session
-from .assigner import Assigner, prefer
+from .assigner import Assigner
 from .callbacks import HeldPartition, PartitionCallbacks, PartitionEvent
-from .membership import MemberInfo, Membership, check_weight, partition_turnstile
-from .worker import Preference
+from .membership import MemberInfo, Membership, partition_turnstile
+from .preferences import PreferenceWriter
 
 log = get_logger("holdfast.partitions")
 
@@ -29,9 +29,6 @@ L = TypeVar("L", bound=LeaseBase)
 
 ENTER_BATCH = 256
 """How many partitions a member tries to get in one call. Before the next call it reads the assignment again."""
-
-GIVEN_BACK_S = 60.0
-"""For how long a member does not get a partition again whose lease its user has released."""
 
 REVOKE_TIMEOUT_S = 30.0
 """How long a member waits for its user to finish with a revoked partition. Then the partition is handed over all the
@@ -67,6 +64,7 @@ class ShareBase(Generic[L]):
         self._mailbox = session.runtime.mailbox()
         self._membership = Membership(session, turnstile, ttl_s, info, self._mailbox)
         self._assigner = Assigner(session, turnstile, ttl_s, self._mailbox)
+        self._preferences = PreferenceWriter(session, turnstile, ttl_s, self._membership, self._assigner)
         # ``_entering`` has partitions that this member tries to get, by claim id, and ``_held`` those that it has.
         self._entering: dict[str, tuple[int, ClaimState]] = {}
         self._held: dict[int, HeldPartition[L]] = {}
@@ -74,7 +72,6 @@ class ShareBase(Generic[L]):
         self._stream_began = False  # whether partitions that are owned already have to be reported as events
         self._changes = session.runtime.mailbox()
         self._changed = False
-        self._accept_at: dict[int, float] = {}  # when this member tries a partition again that it has declined
         self._leaving: list[Mailbox] = []
         self._stopping = False
         self._stopped = False
@@ -102,30 +99,20 @@ class ShareBase(Generic[L]):
 
     async def decline(self, partition: int, for_s: float | None, why: str) -> None:
         """Let other processes own a partition that this one cannot process."""
-        # This member does not get it back for `for_s` seconds, or for as long as it stays if that is None.
-        if for_s is not None and not 0 < for_s < NEVER_S:
-            raise Misuse(f"for_s must be above 0 seconds and finite, or None for good, not {shown(for_s)}")
-        reason = f"{self._name} declined partition {partition}" + (f" ({why})" if why else "")
-        await self._prefer(lambda preference: preference.declining(partition), reason)
-        if for_s is not None:
-            self._accept_at[partition] = self._session.runtime.now() + for_s
+        self._refuse_stopped()
+        try:
+            await self._preferences.decline(partition, for_s, why)
+        finally:
             self._wake()
 
     async def change_weight(self, weight: int) -> None:
         """Change how many partitions this process gets in comparison to others."""
-        check_weight(weight)
-        await self._prefer(lambda preference: preference._replace(weight=weight), f"{self._name} has weight {weight}")
+        self._refuse_stopped()
+        await self._preferences.change_weight(weight)
 
-    @property
-    def _name(self) -> str:
-        name = self._membership.worker
-        return self._session.owner if name == self._membership.id else name
-
-    async def _prefer(self, change: Callable[[Preference], Preference], why: str) -> None:
-        if not self.member_id:
+    def _refuse_stopped(self) -> None:
+        if self._stopping:
             raise LeaseLost(f"this process is no longer a member of partitions {self._turnstile.name}")
-        assignment = await prefer(self._session, self._turnstile, self._ttl_s, self.member_id, change, why)
-        self._assigner.remember_preference(assignment)
 
     async def wait_change(self, until: float) -> bool:
         """Wait until this process has gained or lost partitions."""
@@ -193,24 +180,24 @@ class ShareBase(Generic[L]):
                     held.phase = "assigning"
                     self._callbacks.notify(held)
         ended = [held for held in self._held.values() if held.claim_state.ended]
-        given_back = [
-            one.partition for one in ended if one.claim_state.ended == "released" and one.release_by == NEVER_S
-        ]
+        released = [one.partition for one in ended if one.claim_state.ended == "released" and one.release_by == NEVER_S]
         self._revoke([held.partition for held in ended])
-        for partition in given_back:
-            await self.decline(partition, GIVEN_BACK_S, "its lease was released")
+        for partition in released:
+            await self._preferences.decline_released(partition)
         await self._hand_over()
         if self._membership.is_lost:
             await self._membership.join()
             assigner.invalidate()
         assigner.member_id = self._membership.id
-        await self._ask_again()
+        await self._preferences.restore()
         if runtime.now() >= assigner.look_at:
             await assigner.look()
         if runtime.now() >= assigner.act_at():
             await assigner.act()
-        await self._accept_again()
+        await self._preferences.accept_due()
         want = assigner.share
+        if assigner.preference_is_missing:
+            want = want.difference(assigner.preference.declined)
         self._revoke([partition for partition in self._held if partition not in want])
         for claim_id, (partition, claim_state) in list(self._entering.items()):
             if partition not in want:
@@ -222,25 +209,7 @@ class ShareBase(Generic[L]):
         if len(missing) > ENTER_BATCH:
             return runtime.now()
         release_by = min((held.release_by for held in self._held.values()), default=NEVER_S)
-        accept_at = min(self._accept_at.values(), default=NEVER_S)
-        return min(assigner.look_at, assigner.act_at(), release_by, accept_at, self._callbacks.check_at)
-
-    async def _ask_again(self) -> None:
-        """Ask for the former weight and declined partitions if this member has lost its membership and joined again."""
-        former, member_id = self._assigner.preference, self.member_id
-        if member_id and not former.is_empty and former.member != member_id:
-            why = f"{self._name} keeps its weight and the partitions that it declined"
-            await self._prefer(lambda _: former._replace(member=member_id), why)
-            # Do not ask once more, even if the assignment leaves this member out because another one has its name.
-            self._assigner.preference = former._replace(member=member_id)
-
-    async def _accept_again(self) -> None:
-        now = self._session.runtime.now()
-        if due := [partition for partition, at in list(self._accept_at.items()) if at <= now]:
-            why = f"{self._name} accepts partition {', '.join(map(str, due))} again"
-            await self._prefer(lambda preference: preference.accepting(due), why)
-            for partition in due:
-                self._accept_at.pop(partition, None)
+        return min(assigner.look_at, assigner.act_at(), release_by, self._preferences.due_at, self._callbacks.check_at)
 
     # -- gaining partitions
 
