@@ -110,6 +110,12 @@ class Orders:
         self.lease = self.client.election(name, ttl_s).campaign(payload.encode())
         return self.lease.token
 
+    def hand_over(self, name: str, to: str | None = None, timeout_s: float | None = None) -> str:
+        return self.client.election(name).hand_over(to, timeout_s=timeout_s).owner
+
+    def call_within_limit(self, name: str, calls: int, per_s: float) -> None:
+        self.client.rate_limit(name, calls, per_s).wait()
+
     def join(self, name: str, payload: str, ttl_s: float | None = None) -> int:
         self.lease = self.client.group(name).join(payload.encode(), ttl_s)
         return self.lease.token
@@ -122,6 +128,12 @@ class Orders:
 
     def owned(self) -> list[int]:
         return sorted(self.partitions.owned)
+
+    def decline(self, partition: int) -> None:
+        self.partitions.owned[partition].decline()
+
+    def change_weight(self, weight: int) -> None:
+        self.partitions.change_weight(weight)
 
     def leave(self) -> None:
         self.partitions.leave()

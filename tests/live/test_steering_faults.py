@@ -1,0 +1,258 @@
+"""Hand-overs, declined partitions, weights and changing limits, while a process is killed or paused."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+from peer import FIRST_RELEASE, Peer
+
+import holdfast
+from holdfast import AcquireTimeout
+from holdfast.lab.servers import eventually
+from holdfast.model import UNBOUNDED, Turnstile
+from holdfast.runtimes.threads import drive
+
+pytestmark = [pytest.mark.live, pytest.mark.slow, pytest.mark.skipif(os.name == "nt", reason="needs SIGSTOP")]
+
+LONG_S = 120.0
+"""The lease of a process that stays healthy."""
+SHORT_S = 8.0
+"""The lease of a process that is killed or paused."""
+COUNT = 12
+
+Start = Callable[..., Peer]
+
+
+@pytest.fixture(params=["sqlite", "redis", "etcd", "postgres"])
+def url(request: pytest.FixtureRequest) -> str:
+    return str(request.getfixturevalue(f"{request.param}_url"))
+
+
+@pytest.fixture(params=["SIGKILL", "SIGSTOP"])
+def fault(request: pytest.FixtureRequest) -> signal.Signals:
+    return signal.Signals[request.param]
+
+
+@pytest.fixture
+def hf(url: str) -> Iterator[holdfast.Client]:
+    with holdfast.connect(url, patience_s=60) as client:
+        yield client
+
+
+@pytest.fixture
+def start(url: str) -> Iterator[Start]:
+    """Start other processes, each with a name. They are killed at the end."""
+    peers: list[Peer] = []
+
+    def start(owner: str, **options: Any) -> Peer:
+        peers.append(Peer("sync", url, owner=owner, patience_s=60, **options))
+        return peers[-1]
+
+    yield start
+    for peer in peers:
+        peer.close()
+
+
+# -- handing over
+
+
+def stand_by(hf: holdfast.Client, peer: Peer, ttl_s: float = LONG_S) -> None:
+    before = len(hf.election("e").candidates())
+    peer.order("campaign", "e", "", ttl_s)
+    eventually(lambda: len(hf.election("e").candidates()) > before)
+
+
+def ask(hf: holdfast.Client, asker: Peer, to: str | None) -> None:
+    """Let a process ask for a hand-over, and wait until its request is on the engine."""
+    asker.order("hand_over", "e", to)
+    look = Turnstile("handover", "e", UNBOUNDED)
+    eventually(lambda: drive(hf.session.call(hf.session.engine.look(look))).claims)
+
+
+def has_led(hf: holdfast.Client, owner: str) -> bool:
+    return any(change.by == owner for change in hf.election("e").history())
+
+
+def test_the_named_candidate_follows_a_leader_that_fails_while_it_is_asked(
+    hf: holdfast.Client, start: Start, fault: signal.Signals
+) -> None:
+    a, b, c, asker = map(start, ["a", "b", "c", "asker"])
+    a.do("campaign", "e", "", SHORT_S)
+    stand_by(hf, b)
+    stand_by(hf, c)
+    ask(hf, asker, "c")
+    a.signal(fault)
+    assert asker.answer() == "c"
+    assert (has_led(hf, "b"), has_led(hf, "c")) == (False, True)
+    if fault == signal.SIGSTOP:
+        a.signal(signal.SIGCONT)
+        assert a.do("state") == "LOST"
+
+
+def test_another_candidate_leads_if_the_named_one_fails(
+    hf: holdfast.Client, start: Start, fault: signal.Signals
+) -> None:
+    b, c, asker = map(start, ["b", "c", "asker"])
+    first = hf.election("e", LONG_S).campaign()
+    stand_by(hf, b)
+    stand_by(hf, c, SHORT_S)
+    ask(hf, asker, "c")
+    c.signal(fault)
+    first.resign()
+    token = b.answer()
+    if fault == signal.SIGSTOP:
+        c.signal(signal.SIGCONT)
+        eventually(lambda: [one.owner for one in hf.election("e").candidates()] == ["c"])
+        assert (b.do("state"), has_led(hf, "c")) == ("HELD", False)
+        b.do("release")
+        assert c.answer() > token
+        assert asker.answer() == "c"
+
+
+def test_one_candidate_leads_if_the_process_that_asks_fails(
+    hf: holdfast.Client, start: Start, fault: signal.Signals
+) -> None:
+    candidates, asker = {owner: start(owner) for owner in "bc"}, start("asker")
+    first = hf.election("e", LONG_S).campaign()
+    for peer in candidates.values():
+        stand_by(hf, peer)
+    ask(hf, asker, "c")
+    asker.signal(fault)
+    first.resign()
+    eventually(lambda: has_led(hf, "b") or has_led(hf, "c"))
+    leader = hf.election("e").leader()
+    assert leader is not None
+    if fault == signal.SIGSTOP:
+        asker.signal(signal.SIGCONT)
+    assert candidates.pop(leader.owner).answer() == leader.token
+    eventually(lambda: [one.owner for one in hf.election("e").candidates()] == list(candidates))
+    assert not has_led(hf, *candidates)
+
+
+# -- partitions
+
+
+def until_shared(shares: dict[Peer, int]) -> dict[Peer, list[int]]:
+    """Wait until these members own all partitions, each as many as given. Return what they own."""
+    owned: dict[Peer, list[int]] = {}
+
+    def is_shared() -> bool:
+        owned.update({peer: peer.do("owned") for peer in shares})
+        everything = sorted(partition for partitions in owned.values() for partition in partitions)
+        return everything == list(range(COUNT)) and all(len(owned[peer]) == shares[peer] for peer in shares)
+
+    eventually(is_shared, 90)
+    return owned
+
+
+def test_a_declined_partition_and_a_weight_outlast_the_failure_of_another_member(
+    start: Start, fault: signal.Signals
+) -> None:
+    picky, failing, spare = map(start, ["picky", "failing", "spare"])
+    picky.do("share", "p", COUNT, LONG_S)
+    failing.do("share", "p", COUNT, SHORT_S)
+    bad = until_shared({picky: 6, failing: 6})[picky][0]
+    picky.do("decline", bad)
+    eventually(lambda: bad in failing.do("owned"))
+    failing.do("change_weight", 2)
+    until_shared({picky: 4, failing: 8})
+    failing.signal(fault)
+    eventually(lambda: picky.do("owned") == [partition for partition in range(COUNT) if partition != bad])
+    spare.do("share", "p", COUNT, LONG_S)
+    assert bad in until_shared({picky: 6, spare: 6})[spare]
+    if fault == signal.SIGSTOP:
+        failing.signal(signal.SIGCONT)
+        assert bad not in until_shared({picky: 3, spare: 3, failing: 6})[picky]
+
+
+# -- limits
+
+
+def test_a_new_number_of_permits_counts_the_permits_of_a_failed_process_until_they_expire(
+    hf: holdfast.Client, start: Start, fault: signal.Signals
+) -> None:
+    healthy, failing = start("healthy"), start("failing")
+    healthy.do("take_permit", "api", 2, LONG_S)
+    failing.do("take_permit", "api", 2, SHORT_S)
+    larger = hf.semaphore("api", 3, ttl_s=LONG_S)
+    third = larger.acquire(timeout_s=60)
+    late = start("late")
+    with pytest.raises(AcquireTimeout):
+        late.do("take_permit", "api", 3, LONG_S, 0)
+    failing.signal(fault)
+    late.do("take_permit", "api", 3, LONG_S)
+    third.release()
+    with pytest.raises(AcquireTimeout):
+        start("smaller").do("take_permit", "api", 2, LONG_S, 0)
+
+
+def test_the_calls_of_a_failed_process_count_and_its_place_in_the_queue_blocks_nobody_for_ever(
+    hf: holdfast.Client, start: Start, fault: signal.Signals
+) -> None:
+    failing = start("failing")
+    failing.do("pid")
+    began = time.monotonic()
+    for _ in range(2):
+        failing.do("call_within_limit", "api", 2, SHORT_S)
+    failing.order("call_within_limit", "api", 2, SHORT_S)
+    queue = Turnstile("semaphore", "rate:api", 2)
+    eventually(lambda: drive(hf.session.call(hf.session.engine.look(queue))).waiting)
+    failing.signal(fault)
+    for period in (1, 1, 2):
+        hf.rate_limit("api", 2, SHORT_S).wait(timeout_s=90)
+        assert time.monotonic() - began >= period * SHORT_S
+
+
+# -- beside the first release, whose copy has these two engines
+
+BESIDE_FIRST_RELEASE = pytest.mark.parametrize("url", ["sqlite", "redis"], indirect=True)
+
+
+@BESIDE_FIRST_RELEASE
+def test_a_leader_of_the_first_release_goes_on_until_it_is_stopped_and_then_the_named_one_leads(
+    hf: holdfast.Client, start: Start
+) -> None:
+    old, b, c, asker = start("old", launcher=FIRST_RELEASE), *map(start, ["b", "c", "asker"])
+    old.do("campaign", "e", "", LONG_S)
+    stand_by(hf, b)
+    stand_by(hf, c)
+    with pytest.raises(AcquireTimeout, match="old still leads"):
+        asker.do("hand_over", "e", "c", 2)
+    assert old.do("state") == "HELD"
+    ask(hf, asker, "c")
+    old.do("release")
+    assert (asker.answer(), has_led(hf, "b")) == ("c", False)
+
+
+@BESIDE_FIRST_RELEASE
+def test_a_candidate_of_the_first_release_keeps_its_turn_and_leads_alone(hf: holdfast.Client, start: Start) -> None:
+    old, c, asker = start("old", launcher=FIRST_RELEASE), start("c"), start("asker")
+    first = hf.election("e", LONG_S).campaign()
+    stand_by(hf, old)
+    stand_by(hf, c)
+    ask(hf, asker, "c")
+    first.resign()
+    old.answer()
+    assert (old.do("state"), has_led(hf, "c")) == ("HELD", False)
+    old.do("release")
+    assert asker.answer() == "c"
+
+
+@BESIDE_FIRST_RELEASE
+def test_a_declined_partition_and_a_weight_outlast_assignments_by_the_first_release(start: Start) -> None:
+    old, new, third = start("old", launcher=FIRST_RELEASE), start("new"), start("third", launcher=FIRST_RELEASE)
+    for peer in (old, new):  # the member that joined first makes the assignments
+        peer.do("share", "p", COUNT, LONG_S)
+    bad = until_shared({old: 6, new: 6})[new][0]
+    new.do("decline", bad)
+    new.do("change_weight", 2)
+    assert bad in until_shared({old: 4, new: 8})[old]
+    third.do("share", "p", COUNT, LONG_S)
+    assert bad not in until_shared({old: 3, new: 6, third: 3})[new]
+    third.do("leave")
+    assert bad in until_shared({old: 4, new: 8})[old]
