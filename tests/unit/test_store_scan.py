@@ -11,7 +11,7 @@ from holdfast.errors import Unavailable
 from holdfast.store.client import bulk, scan
 from holdfast.store.client.scan import KeyScan
 from holdfast.store.data.map import StoreMap
-from holdfast.store.data.requests import NodeRequest, ScanRecords
+from holdfast.store.data.requests import NodeRequest, Round, ScanRecords
 
 KEYS = [f"k{number}" for number in range(60)]
 
@@ -133,6 +133,15 @@ def test_keys_are_counted_once_though_they_move_meanwhile(nodes: Nodes, scans: i
 
     after(nodes, scans, move)
     assert drive(bulk.count_keys(access, b"")) == len(KEYS)  # type: ignore[arg-type]
+
+
+def test_a_request_is_repeated_after_a_failed_connection_but_not_after_a_timeout() -> None:
+    read = (ScanRecords(0, 1),)
+    asking = scan.ask({"refused": read, "silent": read, "well": read})
+    next(asking)
+    again = asking.send({"refused": Unavailable("no connection"), "well": []})
+    assert isinstance(again, Round)
+    assert list(again.requests) == ["refused"]
 
 
 def test_a_scan_that_could_miss_a_key_fails(nodes: Nodes) -> None:

@@ -233,10 +233,11 @@ class ShardedStore(StoreBase):
     ) -> Restored:
         """Write values that `export` returned into the store. Return how many were written.
 
-        Keys that have a value keep it, even if it is written at the same moment, unless ``replace`` is set. The values
-        expire when the exported ones would. Without ``revive``, keys that were deleted within the last hour stay
-        deleted. With ``dry_run`` nothing is written. If this is interrupted, it can be done again: a value that an
-        earlier call wrote, and no one else since, is replaced.
+        ``items`` is what `export` returns, or any iterable of `StoredItem`. Keys that have a value keep it, even if it
+        is written at the same moment, unless ``replace`` is set. The values expire when the exported ones would.
+        Without ``revive``, keys that were deleted within the last hour stay deleted. With ``dry_run`` nothing is
+        written. If this is interrupted, it can be done again: a value that an earlier call wrote, and no one else
+        since, is replaced.
         """
         running = self._running or self._open()
         return drive(bulk.restore(running, items, CopyRules(replace, revive, dry_run)))

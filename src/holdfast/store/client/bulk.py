@@ -55,9 +55,10 @@ class Restored(NamedTuple):
     kept: int = 0
     expired: int = 0
 
-    def plus(self, other: Restored) -> Restored:
-        """Return the sums of the numbers of two results."""
-        return Restored(*map(sum, zip(self, other, strict=True)))
+
+def added(one: Restored, other: Restored) -> Restored:
+    """Return the sums of the numbers of two results."""
+    return Restored(*map(sum, zip(one, other, strict=True)))
 
 
 class BulkAccess(ScanContext, Protocol):
@@ -210,7 +211,7 @@ class _BatchWriter:
             if expires_at is None or node_ms(expires_at) > now_ms
         ]
         count = Counter(await _copy_in(self._store, live, self._rules))
-        self._total = self._total.plus(Restored(count[WRITTEN], count[SAME], count[KEPT], len(items) - len(live)))
+        self._total = added(self._total, Restored(count[WRITTEN], count[SAME], count[KEPT], len(items) - len(live)))
         return self._total
 
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from ...runtimes.threads import drive
 from .blocking import ShardedStore
-from .bulk import Restored, delete_copies
+from .bulk import Restored, added, delete_copies
 from .redis_source import OWN, RedisSource
 
 MOST_ROUNDS = 4
@@ -68,7 +68,7 @@ def import_redis(
         left_out.clear()
         for page in source.pages():
             some = store.restore(page.items, replace=replace, revive=False, dry_run=dry_run)
-            done = done.plus(some)
+            done = added(done, some)
             for key, why in page.left_out:
                 count, names = left_out.get(why, (0, []))
                 left_out[why] = count + 1, [*names, key][:NAMED]

@@ -15,12 +15,12 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
-from ...errors import Misuse, OutcomeUnknown, Unavailable
+from ...errors import Misuse, Unavailable
 from ..data import marker as markers
 from ..data.map import StoreMap
 from ..data.record import Record, RecordKey
 from ..data.requests import FetchNewMap, NodeRequests, Operation, ReadRecords, RecordsReply, ScanRecords, ScanReply
-from ..maintenance.sending import checked, send_all
+from ..maintenance.sending import NoAnswer, checked, send_all
 from ..protocol.copies import COPIED
 from ..transport.node_health import NodeHealth
 
@@ -197,10 +197,14 @@ class KeyScan:
 
 
 def ask(requests: NodeRequests) -> Operation[dict[str, Any]]:
-    """Send read requests to several servers. If the connection to a server broke, repeat its request once."""
-    # A server may have closed a connection that was not in use for a while.
+    """Send read requests to several servers. Repeat a request once if it failed without a timeout."""
+    # A server may have closed a connection that was not in use for a while, or one that was just being opened.
     answers = yield from send_all(requests)
-    broken = {name: requests[name] for name, answer in answers.items() if isinstance(answer, OutcomeUnknown)}
+    broken = {
+        name: requests[name]
+        for name, answer in answers.items()
+        if isinstance(answer, Exception) and not isinstance(answer, NoAnswer)
+    }
     answers.update((yield from send_all(broken)))
     return answers
 

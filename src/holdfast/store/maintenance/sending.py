@@ -26,6 +26,10 @@ class MapOutdated(HoldfastError):
     """Raised if a server knows a newer list of the store's servers than this client."""
 
 
+class NoAnswer(Unavailable):
+    """Stands for the answer of a server that did not answer in time."""
+
+
 def send_all(requests: NodeRequests, within_s: float = WITHIN_S) -> Operation[dict[str, Any]]:
     """Send requests to several servers. Return for each server a list of replies, or an error."""
     if not requests:
@@ -35,7 +39,7 @@ def send_all(requests: NodeRequests, within_s: float = WITHIN_S) -> Operation[di
         return len(answers) >= len(requests)
 
     answers: Answers = yield Round(requests, all_answered, within_s)
-    silence = Unavailable("did not answer in time")
+    silence = NoAnswer("did not answer in time")
     return {name: answers.get(name, silence) for name in requests}
 
 
