@@ -51,6 +51,7 @@ WRONG_CALLS: list[tuple[tuple[str, ...], int, str]] = [
     (("each", "j", "--workers", "many", *EACH), 2, "workers"),
     (("each", "j", "--partitions", "0", *EACH), 2, "partitions"),
     (("each", "j", "--batch", "0", *EACH), 2, "batch"),
+    (("each", "j", "--batch", "2", "--keep-order", *EACH), 2, "--keep-order cannot order the output of batches"),
     (("each", "j", "--retry", "-1", *EACH), 2, "retry"),
     (("evict", "x", "--token", "first"), 2, "'first' is not a valid integer"),
     # CMD

@@ -1,5 +1,6 @@
 """What commands print comes whole, or in the order of the input, and nothing of it is lost."""
 
+import errno
 import os
 import re
 from collections.abc import Iterator
@@ -8,9 +9,11 @@ from pathlib import Path
 import pytest
 from job_members import Fleet, lines
 
+from holdfast.errors import HoldfastError
 from holdfast.jobs.items import item
 from holdfast.jobs.job_input import JobInput
 from holdfast.jobs.printing import OrderedPrinter, OutputPrinter
+from holdfast.lab.servers import eventually
 
 pytestmark = pytest.mark.skipif(os.name == "nt", reason="the commands here are a Unix's")
 
@@ -25,7 +28,7 @@ def fleet(tmp_path: Path) -> Iterator[Fleet]:
 
 
 def test_outputs_of_several_workers_do_not_mix(fleet: Fleet, capfd: pytest.CaptureFixture[str]) -> None:
-    fleet.member(lines(8), TALKING, workers=4, printer=OutputPrinter(fleet.said.append)).run()
+    fleet.member(lines(8), TALKING, workers=4, printer=OutputPrinter()).run()
     out, err = capfd.readouterr()
     assert sorted(re.findall(r"(item \d) 1\n\1 2\n\1 3\n", out)) == [f"item {n}" for n in range(8)]
     assert len(out.splitlines()) == len(err.splitlines()) == 24
@@ -38,12 +41,12 @@ def test_outputs_come_in_the_order_of_the_input(fleet: Fleet, capfd: pytest.Capt
     fails_once = 'echo "$1"; grep -qx "$1" "$0" || { echo "$1" >> "$0"; exit 1; }'
     command = ("sh", "-c", fails_once, str(fleet.log), "{}")
     fleet.log.touch()
-    fleet.member(given=given, argv=command, workers=4, printer=OrderedPrinter(given, fleet.said.append)).run()
+    fleet.member(given=given, argv=command, workers=4, printer=OrderedPrinter(given)).run()
     assert capfd.readouterr().out.splitlines() == [f"item {n}" for n in range(8) if n != 3]
 
 
 def test_an_output_is_printed_when_all_before_it_are_there(capfd: pytest.CaptureFixture[str]) -> None:
-    printer = OrderedPrinter(JobInput(lines(4)), print)
+    printer = OrderedPrinter(JobInput(lines(4)))
     printed = []
     for number in (2, 0, 9, 1, 1):
         printer.hold(b"%d\n" % number, item(b"item %d" % number, 1).id)
@@ -64,20 +67,46 @@ def test_what_comes_after_the_end_of_a_command_is_printed(fleet: Fleet, capfd: p
         str(fleet.folder / "x"),
         "{}",
     )
-    printer = OutputPrinter(fleet.said.append)
+    printer = OutputPrinter()
     fleet.member(lines(2), command, workers=1, partitions=1, printer=printer).run()
     assert capfd.readouterr().out == "first\nlast\n"
 
 
-def test_a_process_that_goes_on_after_the_job_is_reported(fleet: Fleet, capfd: pytest.CaptureFixture[str]) -> None:
-    pid = fleet.folder / "pid"
-    command = ("sh", "-c", f"sleep 600 & echo $! > {pid}; echo here", "{}")
+def test_a_process_that_goes_on_after_the_job_can_still_print(fleet: Fleet, capfd: pytest.CaptureFixture[str]) -> None:
+    gate = fleet.folder / "gate"
+    gate.touch()
+    command = ("sh", "-c", f"(while [ -e {gate} ]; do sleep 0.01; done; echo last) & echo first", "{}")
     try:
-        fleet.member(lines(1), command, printer=OutputPrinter(fleet.said.append)).run()
+        fleet.member(lines(1), command, printer=OutputPrinter()).run()
+        assert capfd.readouterr().out == "first\n"
     finally:
-        os.kill(int(pid.read_text()), 9)
-    assert capfd.readouterr().out == "here\n"
-    assert fleet.said == ["processes that CMD started still run; what they print from now on is lost"]
+        gate.unlink()
+    eventually(lambda: os.fstat(1).st_size == len("last\n"))
+    assert capfd.readouterr().out == "last\n"
+
+
+def test_a_command_that_opens_its_output_again_erases_nothing(fleet: Fleet, capfd: pytest.CaptureFixture[str]) -> None:
+    code = "echo 1; echo 2 > /dev/stdout; echo 3 >&2; echo 4 | tee /dev/stderr"
+    fleet.member(lines(1), ("sh", "-c", code, "{}"), printer=OutputPrinter()).run()
+    assert capfd.readouterr() == ("1\n2\n4\n", "3\n4\n")
+
+
+def test_an_output_may_be_larger_than_a_pipe(fleet: Fleet, capfd: pytest.CaptureFixture[str]) -> None:
+    fleet.member(lines(1), ("sh", "-c", "seq 300000 | tee /dev/stderr", "{}"), printer=OutputPrinter()).run()
+    numbers = "".join(f"{number}\n" for number in range(1, 300_001))
+    assert capfd.readouterr() == (numbers, numbers)
+
+
+def test_an_item_whose_output_does_not_fit_on_the_disk_is_not_done(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(target: int, data: bytes) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr("holdfast.jobs.capturing.write", full)
+    with pytest.raises(HoldfastError, match="No space left on device; TMPDIR can name another folder"):
+        fleet.member(lines(1), ("sh", "-c", "seq 100000", "{}"), printer=OutputPrinter()).run()
+    assert not fleet.records()
 
 
 def test_a_process_that_keeps_the_output_open_does_not_hold_up_the_job(

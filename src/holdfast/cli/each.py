@@ -221,6 +221,11 @@ def command(
         )
     if keep_order and ungroup:
         raise Misuse("--keep-order holds output back, and --ungroup prints it at once: give one of them, not both")
+    if keep_order and batch > 1 and not (collect or results):
+        raise Misuse(
+            "--keep-order cannot order the output of batches, since their items are not neighbours in the input: "
+            "leave --batch out, or add --results"
+        )
     # An outage would otherwise cause a warning for each of many partitions.
     logging.getLogger("holdfast").setLevel(logging.ERROR)
     records = JobRecords(client, job, ttl)
@@ -254,7 +259,7 @@ def command(
             print_commands(planned_commands(records, run, settings, items))
             return
         with progress() as show:
-            printer = choose_printer(items, workers, keep_order, ungroup, show is not None)
+            printer = choose_printer(items, workers, keep_order and not run.collect, ungroup, show is not None)
             member = JobMember(records, run, settings, items, tell=say, show=show, printer=printer)
             with handling(ENDING, lambda signum, frame: member.interrupt(signum)):
                 summary = member.run()
@@ -273,7 +278,7 @@ def choose_printer(
     if not keep_order and (ungroup or workers == 1):
         return None
     allow_files(workers)
-    return OrderedPrinter(items, say, has_bar) if keep_order else OutputPrinter(say, has_bar)
+    return OrderedPrinter(items, has_bar) if keep_order else OutputPrinter(has_bar)
 
 
 def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:

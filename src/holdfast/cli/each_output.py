@@ -100,7 +100,7 @@ def print_records(records: Iterator[dict[str, Any]], order: JobInput | None = No
         for one in records:
             click.echo(json.dumps(one))
         return
-    printer = OrderedPrinter(order, say)
+    printer = OrderedPrinter(order)
     for one in records:
         printer.hold(json.dumps(one).encode() + b"\n", identity(os.fsencode(one["item"]), one["occurrence"]).hex())
     printer.finish()

@@ -6,12 +6,9 @@ import contextlib
 import os
 import subprocess
 import threading
-import time
 from collections.abc import Generator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import IO
 
-from ..clock import monotonic
 from ..errors import Misuse
 from ..processes.cannot_start import CannotStart
 from ..processes.child import KILL, end_processes, send_to_group, shell_code
@@ -24,9 +21,6 @@ GRACE_S = 5.0
 
 TIMED_OUT = 124
 """The exit code of a command that took too long. It is also the one of timeout(1)."""
-
-LEFT_S = 0.2
-"""How long to wait for processes that a command has left behind, since they may still print."""
 
 
 @dataclass(frozen=True)
@@ -60,13 +54,13 @@ class RunningCommand:
         self,
         lines: Sequence[bytes],
         environment: Mapping[str, str],
-        stdout: IO[bytes] | None = None,
-        stderr: IO[bytes] | None = None,
+        stdout: int | None = None,
+        stderr: int | None = None,
     ) -> CommandOutcome:
         """Run the command for these items until it ends, and return the outcome.
 
-        The command prints to ``stdout`` and ``stderr``, by default to those of this process. Raises `CannotStart` if it
-        cannot be started, whatever the items are.
+        The command prints to the file descriptors ``stdout`` and ``stderr``, by default to those of this process.
+        Raises `CannotStart` if it cannot be started, whatever the items are.
         """
         try:
             arguments = self._command.arguments(lines)
@@ -116,18 +110,6 @@ class RunningCommand:
         with self._lock:
             self._timed_out = self._end()
 
-    def has_left_processes(self) -> bool:
-        """Return whether processes that the command started still run a moment after it has ended.
-
-        Some end soon, such as those that bash starts for ``>(…)``.
-        """
-        process, until = self._process, monotonic() + LEFT_S
-        while process is not None and os.name != "nt" and _send_signal(process, 0):
-            if monotonic() > until:
-                return True
-            time.sleep(0.01)
-        return False
-
     def stop(self) -> None:
         """End the command and all processes that it started: SIGTERM first, SIGKILL after `GRACE_S`.
 
@@ -157,8 +139,8 @@ class RunningCommand:
         self,
         arguments: list[bytes],
         environment: Mapping[str, str],
-        stdout: IO[bytes] | None,
-        stderr: IO[bytes] | None,
+        stdout: int | None,
+        stderr: int | None,
     ) -> subprocess.Popen[bytes]:
         options = {
             "stdin": subprocess.DEVNULL,

@@ -137,9 +137,9 @@ class ItemRunner:
             if self._printer is None:
                 return command.run(lines, environment)
             with self._printer.capturing() as output:
-                outcome = command.run(lines, environment, output.stdout.file, output.stderr.file)
+                outcome = command.run(lines, environment, output.stdout.entry, output.stderr.entry)
                 is_last = not outcome.stopped and (outcome.code == 0 or tries >= self._settings.retry)
-                self._printer.show(output, items, is_last=is_last, may_grow=command.has_left_processes)
+                self._printer.show(output, items, is_last=is_last)
                 return outcome
         finally:
             del self._partitions.commands[command]

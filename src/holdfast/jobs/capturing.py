@@ -1,0 +1,176 @@
+"""Capturing what one run of a job's command writes, so that it can be printed whole when the command has ended.
+
+The command writes to pipes, and a thread copies them to temporary files. It cannot be given the files themselves:
+``echo done > /dev/stderr`` opens the file again, and would erase all that was written before.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import subprocess
+import tempfile
+import threading
+from typing import IO
+
+from ..errors import HoldfastError
+
+STDOUT, STDERR = 1, 2
+
+PIECE_BYTES = 1 << 16
+
+PIPE_BYTES = 1 << 20
+"""The most bytes that a pipe holds, if a command has enlarged it."""
+
+LEFT_S = 0.2
+"""How long to wait for processes that a command has left behind. Some end soon, such as those of bash for ``>(…)``."""
+
+POLL_MS = 200
+"""How often the copying thread checks whether it is still needed."""
+
+
+class CapturedStream:
+    """What one run of the command writes to stdout or stderr.
+
+    The command gets the file descriptor ``entry``. ``printed`` is the number of bytes that were printed already.
+    """
+
+    def __init__(self, files: contextlib.ExitStack) -> None:
+        # Each write goes to the end of the file, also while this process reads it.
+        self.file = files.enter_context(tempfile.TemporaryFile("a+b", buffering=0))  # noqa: SIM115
+        self.printed = 0
+        self.entry = self.file.fileno()
+        self.pipe: IO[bytes] | None = None  # None when nothing more can come
+        self._entry: IO[bytes] | None = None
+        if os.name != "nt":  # Windows cannot poll pipes, and has no /dev/stdout
+            reading, self.entry = os.pipe()
+            os.set_blocking(reading, False)
+            self.pipe = files.enter_context(open(reading, "rb", buffering=0))  # noqa: SIM115
+            self._entry = files.enter_context(open(self.entry, "wb", buffering=0))  # noqa: SIM115
+
+    def close_entry(self) -> None:
+        """Close the end of the pipe that the command got, so that the pipe ends with the command's last process."""
+        if self._entry is not None:
+            self._entry.close()
+
+    def take(self) -> None:
+        """Copy what is in the pipe now to the file, without waiting for more."""
+        for _ in range(PIPE_BYTES // PIECE_BYTES + 1):
+            if self.pipe is None:
+                return
+            try:
+                piece = os.read(self.pipe.fileno(), PIECE_BYTES)
+            except BlockingIOError:
+                return
+            if piece:
+                write(self.file.fileno(), piece)
+            else:
+                self.pipe = None
+
+    def print(self, target: int) -> None:
+        """Write what is new in the file to the file descriptor ``target``."""
+        self.printed = copy(self.file, self.printed, None, target)
+
+    def pass_on(self, target: int) -> None:
+        """Let ``cat`` copy all further output to ``target``, so that it also arrives after this process has ended."""
+        if self.pipe is not None:
+            os.set_blocking(self.pipe.fileno(), True)
+            # The shell ends at once, so nobody has to wait for cat.
+            code = "exec 3<&0; command -p cat <&3 2>/dev/null &"
+            subprocess.run(["/bin/sh", "-c", code], stdin=self.pipe, stdout=target, check=False)
+            self.pipe = None
+
+
+class CapturedOutput:
+    """What one run of the command writes to stdout and stderr. Raises `HoldfastError` if it cannot be kept."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._error: OSError | None = None
+        self._copier = threading.Thread(target=self._copy, name="holdfast-output", daemon=True)
+        try:
+            with contextlib.ExitStack() as files:
+                self.stdout, self.stderr = CapturedStream(files), CapturedStream(files)
+                self._copier.start()
+                self._files = files.pop_all()
+        except (OSError, RuntimeError) as error:
+            raise HoldfastError(f"the output of CMD cannot be kept ({error}): use fewer --workers") from error
+
+    def settle(self) -> bool:
+        """Capture all that the ended command has written. Return whether processes that it started may write more."""
+        self.stdout.close_entry()
+        self.stderr.close_entry()
+        self._copier.join(LEFT_S)
+        with self._lock:
+            self._take()
+            if self._error is not None:
+                raise cannot_keep(self._error) from self._error
+            return bool(self._open_pipes())
+
+    def print_rest(self) -> None:
+        """Print what came after the end of the command. What comes from now on is printed at once."""
+        with self._lock:
+            self._take()
+            for stream, target in ((self.stderr, STDERR), (self.stdout, STDOUT)):
+                stream.print(target)
+                stream.pass_on(target)
+
+    def close(self) -> None:
+        """Close the pipes, and delete the temporary files."""
+        with self._lock:
+            self.stdout.pipe = self.stderr.pipe = None
+            self._files.close()
+
+    def _copy(self) -> None:
+        """Copy the pipes to the files until the pipes have ended."""
+        while True:
+            with self._lock:
+                self._take()
+                pipes = self._open_pipes()
+            if not pipes:
+                return
+            poll = select.poll()
+            for pipe in pipes:
+                poll.register(pipe, select.POLLIN)
+            poll.poll(POLL_MS)
+
+    def _take(self) -> None:
+        for stream in (self.stdout, self.stderr):
+            try:
+                stream.take()
+            except OSError as error:  # the pipe is still read, or the command would never end
+                self._error = error
+
+    def _open_pipes(self) -> list[int]:
+        return [stream.pipe.fileno() for stream in (self.stdout, self.stderr) if stream.pipe is not None]
+
+
+def cannot_keep(error: OSError) -> HoldfastError:
+    """Return the error for output that does not fit into a temporary file."""
+    return HoldfastError(
+        f"the output of CMD cannot be kept in a temporary file: {error.strerror}; TMPDIR can name another folder"
+    )
+
+
+def copy(source: IO[bytes], start: int, end: int | None, target: int) -> int:
+    """Write a part of a file to a file descriptor, by default up to its end. Return where the part ends."""
+    while end is None or start < end:
+        size = PIECE_BYTES if end is None else min(PIECE_BYTES, end - start)
+        if hasattr(os, "pread"):
+            piece = os.pread(source.fileno(), size, start)
+        else:
+            source.seek(start)
+            piece = source.read(size)
+        if not piece:
+            break
+        write(target, piece)
+        start += len(piece)
+    return start
+
+
+def write(target: int, data: bytes) -> None:
+    """Write all data to a file descriptor."""
+    view = memoryview(data)
+    while view:
+        view = view[os.write(target, view) :]
