@@ -24,6 +24,10 @@ SAME = {
     "tabs and quotes": '"name"\t"weight"\t"zone"\n"a:6379"\t"2"\t"eu-1"\n"b:6379"\t"1.5"\t"eu-2"\n',
     "joined tables": "name,zone,weight\na:6379,eu-1,2\nname,zone,weight\nb:6379,eu-2,1.5",
     "every cell in quotes": '"name","weight","zone"\n"a:6379","2","eu-1"\n"b:6379","1.5","eu-2"\n',
+    "an unusual separator": "name~weight~zone\na:6379~2~eu-1\nb:6379~1.5~eu-2\n",
+    "colons": "host:port:weight:zone\na:6379:2:eu-1\nb:6379:1.5:eu-2\n",
+    "tables with headers in two spellings": "name,zone,weight\na:6379,eu-1,2\nName,Zone,Weight\nb:6379,eu-2,1.5",
+    "lines below a title": "Our caches\nAs of May\n\na:6379 2 zone=eu-1\nb:6379 1.5 zone=eu-2\n",
     "markdown": "| name | weight | zone |\n|---|---:|---|\n| a:6379 | 2 | eu-1 |\n| b:6379 | 1.5 | eu-2 |\n",
     "columns between spaces": "NAME    WEIGHT  ZONE\na:6379  2       eu-1\nb:6379  1.5     eu-2\n",
     "json objects": '[{"name": "a:6379", "weight": 2, "zone": "eu-1"}, '
@@ -97,6 +101,28 @@ def test_other_lists_have_weights_and_names_too(file: Path) -> None:
     assert list(load("redis://a/?x=1,b=redis://b").nodes) == ["b=redis://b", "redis://a/?x=1"]
 
 
+@pytest.mark.parametrize(
+    "text", ["name\na\nb", '"Name"\n"a"\n"b"\n', "\nHostname\n--------\na\nb\n", "Inventory\n\nname\na\nb\n"]
+)
+def test_a_table_may_have_one_column(text: str, file: Path) -> None:
+    file.write_text(text)
+    assert list(load(file).nodes) == ["a", "b"]
+
+
+def test_ports_may_be_short_and_hosts_may_have_brackets(file: Path) -> None:
+    file.write_text("10.0.0.1:80:2\n[::1]:443:3\nweb:80 4\nrack:12:3\n")
+    expected = {"10.0.0.1:80": Node(2), "[::1]:443": Node(3), "web:80": Node(4), "rack:12:3": Node()}
+    assert dict(load(file).nodes) == expected
+    file.write_text("host,port\n[::1],80\n::2,80\n")
+    assert list(load(file).nodes) == ["[::1]:80", "[::2]:80"]
+
+
+@pytest.mark.parametrize("text", ["Zeus\nHera", "primary\n\ndb-1\ndb-2", "web_server\nmail_server", "DB1\nDB2"])
+def test_a_first_name_that_is_like_the_others_or_an_ordinary_word_is_a_node(text: str, file: Path) -> None:
+    file.write_text(text)
+    assert sorted(load(file).nodes) == sorted(text.split())
+
+
 def test_a_single_line_may_list_names(file: Path) -> None:
     file.write_text("a:6379, b:6379,\n")
     assert list(load(file).nodes) == ["a:6379", "b:6379"]
@@ -146,7 +172,27 @@ def test_a_single_line_may_have_the_weight_of_its_node(file: Path) -> None:
         ("“a”\nb", "{}:1:1: '“a”' does not look like"),
         ("zone\na\nb", "{}:1:1: 'zone' looks like the heading of the list"),
         ("host,port\na,http", "{}:2:1: the port of node 'a' must be a whole number, not 'http'"),
-        ("name\na\nb", "{}:1:1: 'name' looks like the heading of the list"),
+        ("server\na\nb", "{}:1:1: 'server' looks like the heading of the list"),
+        ("Production\n\ndb-1\ndb-2", "{}:1:1: 'Production' looks like the heading of the list"),
+        ("ip_address\n10.0.0.1\n10.0.0.2", "{}:1:1: 'ip_address' looks like the heading of the list"),
+        ("caches\n------\na\nb", "{}:2:1: the name '------' looks like a line between the parts of a list"),
+        ("x 7\na", "{}:1:3: 7 may be the port or the weight of node 'x': write x:7 or x weight=7; if this line is a t"),
+        ("a\n\nname\nb", "{}:1:1: this row is above the header of the table"),
+        ("Main wieght=2\n\nb", "{}:1:6: after a name only its weight"),
+        ("a\nname\nb", "{}:1:1: this row is above the header of the table"),
+        ("name\n", "{}:1:1: there are no nodes"),
+        ("name,weight\n#N/A,1\nb,1", "{}:2:1: the name '#N/A' is what programs write for a missing value"),
+        ("name,zone\na,#REF!", "{}:2:1: the zone '#REF!' may mean that there is none"),
+        ("name,port\na,6379", "{}:2:1: node 'a' has a port, but no host"),
+        ("host,port\na:6379,6379", "{}:2:1: the host 'a:6379' is more than a host"),
+        ("10.0.0.1: 6379", "{}:1:1: 6379 may be the port or the weight of node '10.0.0.1'"),
+        ("- a 2\n- b 1", "{}:1:3: 'a 2' may be a name, or a name with a weight"),
+        ("- a zone=eu", "{}:1:3: 'a zone=eu' may be a name, or a name with a weight"),
+        ('["a,b"]', "{}:1:3: the name 'a,b' has a comma, and may be several names"),
+        ("servers:\n", "{}: there is no list or table"),
+        ("points: 100\na: 1", "{}: there is no list or table"),
+        ("[Nodes]\na = 1", "{}: there is no list or table \"nodes\", but 'Nodes': call it nodes"),
+        ("a: 1\nb: n/a", "{}: there is no list or table \"nodes\"; if 'b' is a node, its weight must be a number"),
         ('"Hosts"\n"a"', "{}:1:2: 'Hosts' looks like the heading of the list"),
         ("a\u200b\nb", "{}:1:1: the name 'a\\u200b' has the invisible character U+200B"),
         ("name,zone\na,eu\nb,eu\u200b", "{}:3:1: the zone 'eu\\u200b' has the invisible character U+200B"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
@@ -12,6 +13,11 @@ from .described import NAME_FIELDS, DescribedNodes, NodeList
 from .records import FIELDS, add_record, field_name
 from .short_forms import NUMBER, split_weight
 from .text import NamedText, Position
+
+USUAL_PORTS = {"2181", "2379", "3306", "5432", "6379", "6380", "8080", "11211", "26379", "27017"}
+"""Numbers that are more probably a port than a weight, as in ``10.0.0.7: 6379``."""
+
+_MORE_THAN_A_NAME = re.compile(rf"\s(?:{NUMBER.pattern}$|(?:weight|zone)=)")
 
 
 def read_data(text: NamedText, data: object, *, exact: bool = False) -> DescribedNodes:
@@ -45,6 +51,8 @@ def as_map(data: object) -> dict[str, Any] | None:
 
 
 def _is_map_of_nodes(fields: dict[str, Any]) -> bool:
+    if "points" in fields or [*fields.values()] == [None]:  # an option, or a list that is empty
+        return False
     if all(field_name(field) in FIELDS for field in fields) or all(map(_is_url, fields.values())):
         return True
     return all(
@@ -64,8 +72,13 @@ def _hint(fields: dict[str, Any]) -> str:
     for name, value in fields.items():
         if isinstance(value, dict) and "servers" in value:
             return f": {shown(name)} looks like a pool of twemproxy; call its servers nodes, and leave out the rest"
-    lists = [name for name, value in fields.items() if isinstance(value, list)]
-    return f", but {shown(lists[0])}: call it nodes" if len(lists) == 1 else ""
+    lists = [name for name, value in fields.items() if isinstance(value, list) or field_name(name) == "nodes"]
+    if len(lists) == 1:
+        return f", but {shown(lists[0])}: call it nodes"
+    for name, value in fields.items():
+        if isinstance(value, str) and name not in ("algorithm", "hash") and not NUMBER.fullmatch(value):
+            return f"; if {shown(name)} is a node, its weight must be a number, not {shown(value)}"
+    return ""
 
 
 def _add_all(nodes: NodeList, written: object, start: int | None) -> None:
@@ -77,7 +90,12 @@ def _add_all(nodes: NodeList, written: object, start: int | None) -> None:
             else:
                 known = isinstance(item, str) and item in nodes.nodes
                 at: Position = partial(text.find, item, start, nth=known) if isinstance(item, str) else start
-                name, weight = split_weight(item) if isinstance(item, str) and not nodes.exact else (item, None)
+                name, weight = item, None
+                if isinstance(item, str) and not nodes.exact:
+                    name, weight = split_weight(item)
+                    if _MORE_THAN_A_NAME.search(name):
+                        hint = 'write it as in {"name": "a", "weight": 2}'
+                        text.wrong(at, f"{shown(name)} may be a name, or a name with a weight or a zone: {hint}")
                 nodes.add(name, at, 1.0 if weight is None else weight)
         nodes.refuse_heading(partial(text.find, str(next(iter(nodes.nodes), "")), start))
     elif isinstance(written, dict):
@@ -101,6 +119,9 @@ def _add_named(nodes: NodeList, name: str, value: Any, at: Callable[[], int | No
     if _is_url(value):
         value = {"url": value}
     if not isinstance(value, dict):
+        if not nodes.exact and ":" not in name and str(value) in USUAL_PORTS:
+            hint = f"write {name}:{value} in a list, or {value}.0 for a weight"
+            text.wrong(at, f"{value} may be the port or the weight of node {name!r}: {hint}")
         nodes.add(name, at, value)
         return
     fields = cast(dict[str, Any], value)

@@ -26,11 +26,18 @@ HEADINGS = {
 }
 """Words that are probably the heading of a list, if they come first."""
 
-MISSING = {"-", "n/a", "na", "nan", "<none>", "none", "null", "undefined"}
+CELL_ERRORS = {"#n/a", "#nv", "#ref!", "#name?", "#value!", "#div/0!", "#null!", "#num!"}
+"""Texts that spreadsheets write where a formula fails."""
+
+MISSING = {"-", "n/a", "na", "nan", "<none>", "none", "null", "undefined", *CELL_ERRORS}
 """Texts that programs write where a value is missing."""
 
 _RANGE = re.compile(r"[\w.-](?:\[[\d\w]+[-:,\]]|\[\d+$|\{\w+(?:,|\.\.))")
 _VARIABLE = re.compile(r"\$[\w({]|\{\{|^%\w+%")
+
+_RULE = re.compile(r"[-_.*~+]{2,}")
+_LETTERS = re.compile(r"[^\W\d]+")
+_ADDRESS = re.compile(r"[\d.:/]")
 
 _JOINERS = str.maketrans("", "", "\u200c\u200d")
 """Invisible characters that emojis and some languages need."""
@@ -117,8 +124,9 @@ class NodeList:
             self.text.wrong(at, str(wrong))
 
     def refuse_heading(self, at: Position) -> None:
-        first = next(iter(self.nodes), "")
-        if not self.exact and first.casefold() in HEADINGS and len(self.nodes) > 1 and self.nodes[first] == Node():
+        """Raise `Misuse` if the first of several names is probably a heading or a title, and not a node."""
+        first, *others = self.nodes or [""]
+        if not self.exact and others and self.nodes[first] == Node() and _is_heading(first, others):
             hint = f"remove it, or give the nodes as a table or in TOML if one is called {first}"
             self.text.wrong(at, f"{first!r} looks like the heading of the list: {hint}")
 
@@ -139,6 +147,14 @@ def describe_template(name: str) -> str:
     return "has a variable that was not replaced" if _VARIABLE.search(name) else ""
 
 
+def _is_heading(first: str, others: list[str]) -> bool:
+    """Return whether a name is a usual heading, or a word such as ``Production`` above names such as ``db-1``."""
+    if first.casefold() in HEADINGS:
+        return True
+    is_title = first[0].isupper() or first.rpartition("_")[2] in HEADINGS
+    return is_title and _LETTERS.fullmatch(first) is not None and all(map(_ADDRESS.search, others))
+
+
 def _doubt(name: str) -> str:
     if name.casefold() in MISSING:
         return "is what programs write for a missing value"
@@ -146,6 +162,10 @@ def _doubt(name: str) -> str:
         return odd
     if template := describe_template(name):
         return template
+    if _RULE.fullmatch(name):
+        return "looks like a line between the parts of a list"
+    if "," in name and "://" not in name:
+        return "has a comma, and may be several names"
     if split_weight(name)[1] is not None:
         return "looks like a name and a weight: write the weight as a number of its own"
     return ""

@@ -16,6 +16,9 @@ _OPTION = re.compile(r"(weight|zone)=")
 _WITH_OPTIONS = re.compile(r"[^,\s]+(,(weight|zone)=[^,\s]*)+")
 """A node as the option ``--node`` of ``holdfast store`` takes it."""
 
+_TITLE = re.compile(r"\s*+(?:[^\W\da-z_][^\W\d]*+ [^\W\d][^\n=]*+\n)++[ \t]*+\n")
+"""Lines of several words above an empty line, such as ``Our caches``. They begin with a capital letter."""
+
 _OTHER_FORMAT = re.compile(r"""[<>|;`“”„‘’]|^[{}]|^//|^["']|["':]$|^\[(?!\w*:[\w:.%]*\])""")
 """Signs that a line is in another format, such as a row of a table, or a part of a program."""
 
@@ -55,7 +58,8 @@ def read_lines(text: NamedText) -> DescribedNodes:
         if all(numbers) or not any(numbers):  # else it may be a row of a table
             return read_names(text, exact=False)
     nodes = NodeList(text)
-    for at, line in text.contents():
+    title = _TITLE.match(text.text)
+    for at, line in text.contents(title.end() if title else 0):
         pattern = _PART if _WITH_OPTIONS.fullmatch(line.strip()) else _WORD
         words = [(word[0], at + word.start()) for word in pattern.finditer(line)]
         first, start = words[0]
@@ -98,10 +102,11 @@ def _add_line(nodes: NodeList, words: Sequence[tuple[str, int]]) -> None:
     name, short = split_weight(" ".join(word for word, _ in others))
     if short is None and len(others) > 1:
         (first, _), (word, at), *_ = others
+        title = "" if nodes.nodes else "; if this line is a title, begin it with #"
         if NUMBER.fullmatch(word):
-            hint = f"write {first}:{word} or {first} weight={word}"
+            hint = f"write {first}:{word} or {first} weight={word}{title}"
             text.wrong(at, f"{word} may be the port or the weight of node {first!r}: {hint}")
-        hint = "(a name with spaces needs TOML)"
+        hint = f"(a name with spaces needs TOML){title}"
         text.wrong(at, f"after a name only its weight and zone=… may follow, not {shown(word)} {hint}")
     _check_equals(text, name, start)
     if short is not None and options.setdefault("weight", (short, start)) != (short, start):

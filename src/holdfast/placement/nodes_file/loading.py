@@ -101,12 +101,14 @@ def _read(source: str) -> DescribedNodes | Placement:
     text = read_text(source)
     if _TOML_NODES.search(text.text):
         return _from_data(text, parse_toml(text), exact=True)
-    if _JSON.match(text.text):
+    header = find_header(text)
+    # A table with one column in quotes is also valid as JSON Lines.
+    if _JSON.match(text.text) and not (header and text.text.lstrip().startswith('"')):
         return _from_data(text, parse_json(text))
     lines = [line for _, line in islice(text.contents(), SIGNIFICANT_LINES)]
     if lines and _TOML_LINE.match(lines[0]):
         return _from_data(text, parse_toml(text), exact=True)
-    if header := find_header(text):
+    if header:
         return read_table(text, header)
     if lines and lines[0].startswith(("//", "/*")):
         text.wrong(

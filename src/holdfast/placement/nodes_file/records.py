@@ -7,8 +7,9 @@ from collections.abc import Callable, Mapping
 
 from ...errors import shown
 from .described import NAME_FIELDS, NodeList
-from .text import Position
+from .text import NamedText, Position
 
+HOST_FIELDS = ("host", "hostname", "server", "address")
 FIELDS = (*NAME_FIELDS, "port", "weight", "zone")
 
 
@@ -33,13 +34,22 @@ def add_record(
     name, port = fields.get(named_by or ""), fields.get("port")
     if named_by is None or name is None:
         nodes.text.wrong(at, f"this node has no name: {shown({**record})}")
-    if port not in (None, "") and named_by not in ("name", "node", "url") and isinstance(name, str):
-        # Spreadsheets may save a port as 6379.0.
-        number = re.fullmatch(r"(\d{1,5})(\.0+)?", str(port))
-        if number is None:
-            nodes.text.wrong(at, f"the port of node {name!r} must be a whole number, not {shown(port)}")
-        name = f"[{name}]:{number[1]}" if ":" in name else f"{name}:{number[1]}"
+    if port not in (None, "") and isinstance(name, str):
+        if named_by in HOST_FIELDS:
+            name = _with_port(nodes.text, name, port, at)
+        elif not any(field in fields for field in (*HOST_FIELDS, "url")):
+            nodes.text.wrong(at, f"node {name!r} has a port, but no host: call the field {named_by} host")
     nodes.add(name, at, fields.get("weight", 1.0), fields.get("zone"))
     url = fields.get("url")
     if named_by != "url" and isinstance(name, str) and isinstance(url, str):
         nodes.urls[name] = url
+
+
+def _with_port(text: NamedText, host: str, port: object, at: Position) -> str:
+    """Return ``HOST:PORT``, with brackets around an IPv6 address."""
+    number = re.fullmatch(r"(\d{1,5})(\.0+)?", str(port))  # spreadsheets may save a port as 6379.0
+    if number is None:
+        text.wrong(at, f"the port of node {host!r} must be a whole number, not {shown(port)}")
+    if host.count(":") == 1 or "]:" in host or "://" in host:
+        text.wrong(at, f"the host {host!r} is more than a host, and a port is given beside it: remove one of them")
+    return f"[{host}]:{number[1]}" if ":" in host and not host.startswith("[") else f"{host}:{number[1]}"

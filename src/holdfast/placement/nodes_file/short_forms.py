@@ -6,9 +6,12 @@ import re
 
 NUMBER = re.compile(r"\d+(\.\d+)?")
 
-_HOST_PORT = r"(?:\[[^\]\s]+\]|[^:\s\[\]/]+):\d{4,5}"
+_HOST = r"(?:\[[^\]\s]+\]|[^:\s\[\]/]+)"
+_HOST_PORT = rf"(?:{_HOST}:\d{{4,5}}|(?=[^:]*[.\[]){_HOST}:\d{{2,3}})"
+"""A short port counts only after an address or a domain, since ``rack:12:3`` is a name."""
+
 _TWEMPROXY = re.compile(rf"({_HOST_PORT}|/[^:\s]+\.sock(?:et)?):({NUMBER.pattern})(?:\s+([^=\s]+))?")
-_MEMCACHED = re.compile(rf"({_HOST_PORT}|/\S+|\w[\w+]*://\S+)\s+({NUMBER.pattern})")
+_MEMCACHED = re.compile(rf"({_HOST}:\d{{1,5}}|/\S+|\w[\w+]*://\S+)\s+({NUMBER.pattern})")
 _EQUALS = re.compile(rf"([^=\s]+)=({NUMBER.pattern})")
 
 

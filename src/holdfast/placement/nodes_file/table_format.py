@@ -8,18 +8,26 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from .described import NAME_FIELDS, DescribedNodes, NodeList
+from .described import CELL_ERRORS, NAME_FIELDS, DescribedNodes, NodeList
 from .records import FIELDS, add_record, field_name
 from .text import NamedText
 
 HEADER_LINES = 200
 """How many lines are searched for the header. Titles and notes may stand above it."""
 
+SEPARATORS = (",", ";", "\t", "|")
+
+ONLY_COLUMN = ("name", "hostname")
+"""The headers of tables with one column. Words such as "server" are missing, since a node may be called so."""
+
 TOTALS = {"total", "totals", "grand total", "sum", "summe", "gesamt", "somme", "suma", "totale"}
 """Names of the row below a table that has the sums of its columns."""
 
 _RULE = re.compile(r"[\s|:+=-]*")
 """A line between the rows of a table, such as ``|---|---|``."""
+
+_OTHER_SEPARATOR = re.compile(r"""\w++([^\w\s"'.-])\S+""")
+"""A header such as ``name:weight``."""
 
 _THOUSANDS = re.compile(r"[1-9]\d{0,2}[.,]\d{3}")
 """A number that means another thing where the decimal sign is a comma than where it is a point."""
@@ -36,13 +44,16 @@ def find_header(text: NamedText) -> Header | None:
     """Return the header of the table in a text, or None if there is no table."""
     at = 0
     for line in islice(text.lines(), HEADER_LINES):
-        for separator in (",", ";", "\t", "|", None):
+        if field_name(line).strip('"') in ONLY_COLUMN:
+            return Header(at, "," if '"' in line else None)
+        other = _OTHER_SEPARATOR.fullmatch(line.strip())
+        for separator in (*SEPARATORS, other[1] if other else None):
             if line.lstrip().startswith("#") or (separator is not None and separator not in line):
                 continue
             cells = [field_name(cell) for cell in _cells(line, separator)]
             known = [cell for cell in cells if cell in FIELDS]
-            # Between spaces, only a line of known words is a header, since any other line may be a title.
-            if known and len(cells) > 1 and (separator or len(known) == len(cells)):
+            # With spaces or an unusual separator, all words must be known, since the line may be a title or a node.
+            if known and len(cells) > 1 and (separator in SEPARATORS or len(known) == len(cells)):
                 return Header(at, separator)
         at += len(line) + 1
     return None
@@ -54,7 +65,8 @@ def read_table(text: NamedText, header: Header) -> DescribedNodes:
     rows = _rows(text, header)
     _, names = next(rows)
     _check_above(text, header, sum(map(bool, names)))
-    if not any(field_name(name) in NAME_FIELDS for name in names):
+    fields = [*map(field_name, names)]
+    if not any(field in NAME_FIELDS for field in fields):
         text.wrong(header.at, "the table has no column called name")
     for column, name in enumerate(names):
         if name and (field_name(name) not in FIELDS or names.index(name) != column):
@@ -64,9 +76,9 @@ def read_table(text: NamedText, header: Header) -> DescribedNodes:
                 f"the column {name!r} {what}; nodes have name, weight and zone: rename the column or remove it",
             )
     for at, cells in rows:
-        if cells == names or not any(cells):  # joined files repeat the header
+        if [*map(field_name, cells)] == fields or not any(cells):  # joined files repeat the header
             continue
-        if len(cells) == 1 or len(cells) > len(names):
+        if len(cells) == 1 < len(names) or len(cells) > len(names):
             text.wrong(at, f"this row has {len(cells)} cells, but the header has {len(names)}")
         cells += [""] * (len(names) - len(cells))
         record: dict[str, object] = {}
@@ -81,10 +93,15 @@ def read_table(text: NamedText, header: Header) -> DescribedNodes:
 
 
 def _check_above(text: NamedText, header: Header, columns: int) -> None:
+    """Raise `Misuse` if a line above the header may be a node, and not a title."""
+    above = text.text[: header.at].split("\n")[:-1]
+    is_apart = bool(above) and not above[-1].strip('" ')
     at = 0
-    for line in text.text[: header.at].split("\n")[:-1]:
+    for line in above:
         filled = [cell for cell in _cells(line, header.separator) if cell.strip()]
-        if len(filled) == columns and not line.startswith(("#", "sep=")):
+        # With one column, only a capital letter and an empty row tell a title from a node.
+        is_title = line.startswith(("#", "sep=")) or (columns == 1 and is_apart and line.lstrip('"')[:1].isupper())
+        if len(filled) == columns and not is_title:
             text.wrong(at, "this row is above the header of the table: remove it, or put it below if it is a node")
         at += len(line) + 1
 
@@ -131,8 +148,9 @@ def _rows(text: NamedText, header: Header) -> Iterator[tuple[int, list[str]]]:
             text.wrong(start, f"this row is not valid CSV: {wrong}")
         if cells is None:
             return
-        if not _RULE.fullmatch("".join(cells)) and not cells[0].lstrip().startswith("#"):
-            yield start, [cell.strip() for cell in cells]
+        cells = [cell.strip() for cell in cells]
+        if not _RULE.fullmatch("".join(cells)) and (cells[0][:1] != "#" or cells[0].casefold() in CELL_ERRORS):
+            yield start, cells
 
 
 def _cells(line: str, separator: str | None) -> list[str]:

@@ -83,9 +83,9 @@ class NamedText:
             yield self.text[at:end]
             at = end + 1
 
-    def contents(self) -> Iterator[tuple[int, str]]:
-        """Yield the lines of the text without comments and empty lines, each with its index."""
-        for found in _CONTENTS.finditer(self.text):
+    def contents(self, start: int = 0) -> Iterator[tuple[int, str]]:
+        """Yield the lines from the index ``start`` on, without comments and empty lines, each with its index."""
+        for found in _CONTENTS.finditer(self.text, start):
             line = found[0]
             if "#" in line:
                 line = _COMMENT.sub("", line)
