@@ -13,9 +13,9 @@ def percentile(values: Sequence[float], share: float) -> float:
 
 def number(value: float) -> str:
     """Return a number as a short text with three digits, such as ``1.2k`` for 1200."""
-    for limit, mark in ((1e6, "M"), (1e3, "k")):
-        if value >= limit:
-            return f"{value / limit:.3g}{mark}"
+    for limit, mark in ((1e9, "G"), (1e6, "M"), (1e3, "k")):
+        if _rounded(value) >= limit:
+            return f"{_rounded(value) / limit:g}{mark}"
     return f"{value:.3g}"
 
 
@@ -23,10 +23,10 @@ def duration(seconds: float) -> str:
     """Return a duration as a short text, such as ``300 µs``, ``1.25 ms`` or ``90 s``."""
     if seconds == 0:
         return "0 s"
-    if seconds >= 1000:
+    if _rounded(seconds) >= 1000:
         return f"{seconds:,.0f} s"
     for unit, name in ((1.0, "s"), (1e-3, "ms")):
-        if seconds >= unit * 0.9999:
+        if _rounded(seconds) >= unit:
             return f"{seconds / unit:.3g} {name}"
     return f"{seconds / 1e-6:.3g} µs"
 
@@ -39,3 +39,8 @@ def percent(share: float) -> str:
 def count(number: int, what: str, plural: str = "") -> str:
     """Return a number of things as a text, such as ``1 lock`` or ``2,000 locks``."""
     return f"{number:,} {what if number == 1 else plural or what + 's'}"
+
+
+def _rounded(value: float) -> float:
+    """Round a number to three digits. A unit is chosen after rounding, or 999.7 would be printed as 1e+03."""
+    return float(f"{value:.3g}")
