@@ -265,6 +265,16 @@ def test_evict_drops_who_holds_and_admits_the_next(on: Commands, client: holdfas
         first.release()
 
 
+def test_evict_drops_who_shares_the_lock_and_not_who_waits_for_it(on_sqlite: Commands) -> None:
+    on = on_sqlite
+    holder = on.holding("x", "-n", "2", "--ttl", "3")
+    waiter = on.start("run", "x", "--", "true")
+    eventually(lambda: on.look("x").admitted)  # the waiter has lock:x, and waits for the end of the share
+    done = on.run("evict", "x")
+    assert (done.code, done.out.count("evicted"), f":{holder.pid} " in done.out) == (0, 1, True)
+    assert [on.ended(one).code for one in (waiter, holder)] == [0, 76]
+
+
 @pytest.mark.slow
 def test_evict_takes_a_token_or_all(on: Commands, client: holdfast.sync.Client) -> None:
     permits = [client.semaphore("gpu", 3).acquire() for _ in range(3)]

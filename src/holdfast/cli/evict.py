@@ -49,6 +49,10 @@ KINDS = ("lock", "shared", "rwlock", "semaphore", "election", "group", "partitio
 @looking_options
 def command(client: Client, name: str, kind: str, token: int | None, include_waiting: bool) -> None:
     chosen = find_claims(client, kind, name, token=token, include_waiting=include_waiting)
+    if kind == "lock" and client.capabilities.weighted and not (token and chosen):
+        # While commands of `holdfast run --shared` or `-n` run, the holder of lock:NAME only waits for them.
+        sharing = find_claims(client, "shared", name, token=token, include_waiting=include_waiting)
+        chosen = sharing + chosen if include_waiting else sharing or chosen
     if not chosen:
         say(f"nobody holds {kind}:{name}" + (f" with token {token}" if token else "") + hint(name))
         sys.exit(1)
