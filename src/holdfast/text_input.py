@@ -7,11 +7,11 @@ Read as plain UTF-8, such a mark would become a part of the first line.
 from __future__ import annotations
 
 import codecs
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from io import BufferedIOBase
 from itertools import chain
 
-from .errors import Misuse
+from .errors import Misuse, shown
 
 BLOCK_BYTES = 1 << 20
 
@@ -59,6 +59,40 @@ def input_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
             # Text with carriage returns only is what spreadsheets save as "Macintosh".
             last = last.replace(b"\r", b"\n")
         yield _split(last, number)
+
+
+def checked_blocks(
+    blocks: Iterable[list[bytes]], what: str, tell: Callable[[str], None], *, any_bytes: bool = False
+) -> Iterator[list[bytes]]:
+    """Yield lists of lines without the empty lines, and tell about lines that were probably not meant as they are.
+
+    ``what`` is the word for a line, such as "key". ``tell`` gets one message for each kind of doubt. With
+    ``any_bytes``, lines do not have to be UTF-8.
+    """
+    told: set[str] = set()
+    for block in blocks:
+        if lines := [line for line in block if line]:
+            for line, doubt in _doubts(lines, any_bytes):
+                if doubt not in told:
+                    told.add(doubt)
+                    tell(f"the {what} {shown(line.decode(errors='replace'))} {doubt}")
+            yield lines
+
+
+def _doubts(lines: list[bytes], any_bytes: bool) -> Iterator[tuple[bytes, str]]:
+    """Yield lines that were probably not meant as they are, with the reason: at most one line for each reason."""
+    text = b"\n".join(lines) + b"\n"
+    for blank, name in ((b" ", "a space"), (b"\t", "a tab")):
+        if blank + b"\n" in text:
+            yield next(one for one in lines if one.endswith(blank)), f"ends with {name}, which counts as a part of it"
+    if len(lines[0]) > 1 and lines[0][:1] == lines[0][-1:] == b'"':
+        yield lines[0], "is in quotes, which count as a part of it; jq -r writes none"
+    if not any_bytes:
+        try:
+            text.decode()
+        except UnicodeDecodeError as wrong:
+            line = lines[text.count(b"\n", 0, wrong.start)]
+            yield line, "is not UTF-8, so its bytes count as they are; if the list is from Windows, save it as UTF-8"
 
 
 def _split(text: bytes, before: int) -> list[bytes]:

@@ -56,6 +56,7 @@ WRONG_CALLS: list[tuple[tuple[str, ...], int, str]] = [
     (("evict", "x", "--token", "first"), 2, "'first' is not a valid integer"),
     # CMD
     (("run", "y"), 2, "Missing argument 'CMD...'"),
+    (("run", "y", "-c", "touch ran"), 2, "holdfast run NAME -- sh -c 'a | b'"),
     (("run",), 2, "holdfast run --help shows how"),
     (("run", "y", "--", "no-such-command"), 127, "cannot run 'no-such-command': command not found"),
     (("run", "y", "--", "touch ran"), 127, "a command line for the shell begins with sh -c: sh -c 'touch ran'"),

@@ -123,8 +123,8 @@ def test_keys_that_were_probably_not_meant_so_are_named() -> None:
     done = run("place", "--nodes", "a,b", keys="a\nb \nc \nsüß\n".encode("cp1252"))
     assert [line.rsplit(b"\t")[0] for line in done.stdout.splitlines()] == [b"a", b"b ", b"c ", b"s\xfc\xdf"]
     spaces, encoding = complaints(done.stderr)
-    assert "the key b'b ' ends with a space" in spaces
-    assert r"the key b's\xfc\xdf' is not UTF-8" in encoding
+    assert "the key 'b ' ends with a space" in spaces
+    assert "the key 's\ufffd\ufffd' is not UTF-8" in encoding
 
 
 def test_nodes_and_excluded_nodes_can_be_given_several_times(toml: str) -> None:
@@ -369,7 +369,7 @@ def test_pictures_are_drawn_with_and_without_keys(paths: bytes, tmp_path: Path) 
         (("place", "--nodes", "no-such-file"), "no-such-file: there is no such file"),
         (("place", "--nodes", "a,a"), "'a,a':1:3: the node 'a' is given twice"),
         (("place", "--nodes", "{bad}"), "{bad}:3:7: a node can have weight and zone, not 'wieght'"),
-        (("place", "--nodes", "{broken}"), "{broken}:2:5: Invalid value"),
+        (("place", "--nodes", "{broken}"), "{broken}:2:5: this looks like TOML, but is not valid: Invalid value"),
         (("place", "--nodes", "a,b", "--algorithm", "rung"), "no algorithm is called 'rung'"),
         (("place", "--nodes", "a,b", "--hash", "crc"), "no hash is called 'crc'"),
         (("place", "--nodes", "a,b", "--points", "0"), "points must be a whole number from 1"),

@@ -375,6 +375,12 @@ def test_names_of_find_print0_and_lists_from_windows_are_read_right(jobs: Jobs) 
     assert out == "grö\nb c\n"
 
 
+@pytest.mark.parametrize(("word", "is_told"), [("{.}.mp3", True), ("{/}", True), (":::", True), ("a{1}::b", False)])
+def test_words_of_gnu_parallel_stay_as_they_are_with_a_message(jobs: Jobs, word: str, is_told: bool) -> None:
+    code, out, err = jobs.run("--", "echo", "{}", word, lines=[b"a.wav"])
+    assert (code, out, "unlike with GNU parallel" in err) == (0, f"a.wav {word}\n", is_told)
+
+
 def test_a_process_without_items_waits_and_work_begins_while_the_input_is_written(jobs: Jobs) -> None:
     start = [*PROGRAM, "each", "job", "--engine", jobs.url, "--workers", "1", *logging()]
     streams: dict[str, Any] = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "cwd": jobs.folder}

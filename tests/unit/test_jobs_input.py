@@ -25,7 +25,7 @@ def fleet(tmp_path: Path) -> Iterator[Fleet]:
 
 
 def read(data: bytes, *, null: bool = False) -> list[bytes]:
-    given = start_reading(io.BytesIO(data), null=null)
+    given = start_reading(io.BytesIO(data), print, null=null)
     assert given.wait_until_complete(50)
     return [one.line for one in given.in_order()]
 
@@ -53,12 +53,30 @@ def test_output_of_find_print0_without_null_is_refused_with_the_right_option() -
         read(b"./a\0./b\0")
 
 
+def test_lines_with_null_are_refused_and_not_run_as_one_item() -> None:
+    with pytest.raises(Misuse, match="line ends, but no NUL byte"):
+        read(b"./a\n./b\n", null=True)
+    assert read(b"./a", null=True) == [b"./a"]
+
+
+def test_items_that_were_probably_not_meant_so_are_named_once() -> None:
+    said: list[str] = []
+    given = start_reading(io.BytesIO(b'"a"\nb \nc \nd\t\n\xe4\n'), said.append)
+    assert given.wait_until_complete(50)
+    assert [one.line for one in given.in_order()] == [b'"a"', b"b ", b"c ", b"d\t", b"\xe4"]
+    assert [line.partition(",")[0] for line in said] == [
+        "the item 'b ' ends with a space",
+        "the item 'd\\t' ends with a tab",
+        "the item '\"a\"' is in quotes",
+    ]
+
+
 def test_a_file_that_cannot_be_read_is_an_error() -> None:
     class Broken(io.BytesIO):
         def read1(self, size: int | None = -1) -> bytes:
             raise OSError(5, "Input/output error")
 
-    given = start_reading(Broken())
+    given = start_reading(Broken(), print)
     with pytest.raises(HoldfastError, match="Input/output error"):
         given.wait_until_complete(50)
 
@@ -101,7 +119,7 @@ def test_work_begins_before_the_input_ends(fleet: Fleet) -> None:
     ours, theirs = os.pipe()
     os.write(theirs, b"first\n")
     with open(ours, "rb") as stream:
-        member = fleet.member(given=start_reading(stream))
+        member = fleet.member(given=start_reading(stream, print))
     running = fleet.start(member)
     until(lambda: fleet.ran == [b"first"])
     os.write(theirs, b"second\nfirst\n")

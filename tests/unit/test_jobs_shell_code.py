@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from holdfast.errors import Misuse
 from holdfast.jobs.command import JobCommand
 from holdfast.jobs.running_command import CommandOutcome, RunningCommand
 
@@ -78,6 +79,7 @@ def test_options_of_bash_are_passed_over() -> None:
         ["sh", "-c", "echo $(case 1 in 1) echo {};; esac)"],
         ["sh", "-c", "echo 'echo {}' | sh"],
         ["sh", "-c", "echo 'echo {}' | /bin/sh -s; :"],
+        ["sh", "-c", "echo 'echo {}' | sh -e"],
     ],
 )
 def test_where_quotes_are_not_easily_followed_only_plain_items_are_accepted(argv: list[str]) -> None:
@@ -99,9 +101,20 @@ def test_commands_that_pass_code_to_another_shell_are_known(tmp_path: Path) -> N
         assert run(argv, "a;b").code == 126
 
 
+@pytest.mark.parametrize("line", ["ssh host gzip {}", "ssh -p 22 -tt host -- gzip {}", "timeout 9 ssh host {} --help"])
+def test_ssh_joins_its_arguments_to_code_so_each_item_must_be_plain(line: str) -> None:
+    command = JobCommand(tuple(line.split()), batch=2)
+    assert command.arguments([b"a", b"b"]) == line.replace("{}", "a b").encode().split()
+    with pytest.raises(Misuse, match="a shell would read this item as code"):
+        command.arguments([b"a", b"b;c"])
+
+
 @pytest.mark.parametrize(
     "argv",
     [
+        ["ssh", "-i", "{}", "host", "ls", "-l"],
+        ["ssh", "-p", "22", "{}", "ls", "-l"],
+        ["ssh", "host", "-p", "22", "{}"],
         ["cp", "{}", "{}.bak"],
         ["gzip", "-c", "{}"],
         ["sh", "script.sh", "--in={}"],

@@ -8,6 +8,7 @@ import json
 import logging
 import math
 import os
+import re
 import sys
 from functools import partial
 from typing import IO
@@ -38,6 +39,9 @@ from .verbs import Verb
 
 WAIT_S = 60.0
 """How long a process without items and without a terminal waits for one that brings some."""
+
+OF_PARALLEL = re.compile(r"(?<!\$)\{(?:\.|/|//|/\.)\}|^::::?$")
+"""Words of GNU parallel: parts of an item's name, and the start of a list of items."""
 
 HELP = """\
 Run CMD once for each line of input. All processes that run the same JOB share the work.
@@ -239,6 +243,7 @@ def command(
         else:
             print_records(output)
         return
+    warn_of_parallel(cmd)
     run = JobCommand(cmd, batch, collect or results, timeout)
     workers = workers or os.cpu_count() or 1
     run.check()  # before the input is read, which may take long
@@ -271,6 +276,15 @@ def command(
     sys.exit(job_exit_code(summary))
 
 
+def warn_of_parallel(cmd: tuple[str, ...]) -> None:
+    """Print a message if CMD has words that GNU parallel would replace, such as ``{.}``. They stay as they are."""
+    if found := next(filter(None, map(OF_PARALLEL.search, cmd)), None):
+        hint = (
+            "give the items on stdin" if ":" in found[0] else """let a shell cut names: sh -c 'f={}; echo "${f%.*}"'"""
+        )
+        say(f"CMD gets {found[0]} as it is written, unlike with GNU parallel; {hint}")
+
+
 def choose_printer(
     items: JobInput, workers: int, keep_order: bool, ungroup: bool, has_bar: bool
 ) -> OutputPrinter | None:
@@ -298,10 +312,10 @@ def read_input(source: IO[bytes] | None, null: bool) -> tuple[JobInput, float]:
     A terminal, a closed stdin and /dev/null mean that this process brings no items, but helps others with theirs.
     """
     if source is not None:
-        return start_reading(source, null=null), 0.0
+        return start_reading(source, say, null=null), 0.0
     if not has_input():
         return JobInput(), math.inf
     with contextlib.suppress(OSError):  # a program that calls this function may have put another object there
         if os.path.samestat(os.fstat(sys.stdin.fileno()), os.stat(os.devnull)):
             return JobInput(), WAIT_S
-    return start_reading(sys.stdin.buffer, null=null), 0.0
+    return start_reading(sys.stdin.buffer, say, null=null), 0.0

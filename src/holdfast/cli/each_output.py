@@ -77,13 +77,13 @@ def print_summary(summary: JobSummary) -> None:
         click.echo(f"  failed: {printable(shown(failure))}", err=True)
     if summary.failed > len(summary.failures):
         click.echo(f"  … and {summary.failed - len(summary.failures)} more; --dead prints them all", err=True)
-    if summary.dead:
+    if summary.dead and summary.failed:
         click.echo("  --retry-dead runs the items on the dead-letter list again", err=True)
     if summary.dead > summary.failed:
-        unlisted = summary.dead - summary.failed
-        click.echo(f"  {unlisted} of them: not in the input any more, so not counted as failed", err=True)
+        unlisted = count(summary.dead - summary.failed, "item that failed before is", "items that failed before are")
+        click.echo(f"  {unlisted} not in the input any more, and not counted as failed", err=True)
     if summary.cut:
-        click.echo(f"  {summary.cut} outputs were longer than 4 KiB and are cut; --results marks them", err=True)
+        click.echo(f"  {count(summary.cut, 'output was', 'outputs were')} cut at 4 KiB; --results says which", err=True)
 
 
 def shown(failure: dict[str, Any]) -> str:

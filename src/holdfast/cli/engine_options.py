@@ -40,7 +40,7 @@ def engine_options(
     created if it is missing, unless ``only_looks`` returns True for the options that the user has given.
     """
 
-    @click.option("--engine", type=URL, envvar="HOLDFAST_URL", help=ENGINE_HELP)
+    @click.option("--engine", type=URL, help=ENGINE_HELP)
     @click.option("--namespace", default="", envvar="HOLDFAST_NAMESPACE", metavar="NAME", help=NAMESPACE_HELP)
     @functools.wraps(command)
     def with_client(*args: Any, engine: SecretUrl | None, namespace: str, **options: Any) -> Any:

@@ -9,8 +9,8 @@ from typing import Any, cast
 
 import click
 
-from ..errors import Misuse, shown
-from ..text_input import input_blocks
+from ..errors import Misuse
+from ..text_input import checked_blocks, input_blocks
 from .output import printable, say
 from .streams import has_input, is_terminal
 
@@ -20,32 +20,8 @@ def stdin_keys() -> Iterator[list[bytes]]:
 
     Empty lines are left out. Messages on stderr name keys that were probably not meant as they are.
     """
-    if not has_input():
-        return
-    told: set[str] = set()
-    for lines in input_blocks(cast(BufferedReader, sys.stdin.buffer)):
-        keys = [line for line in lines if line]
-        if not keys:
-            continue
-        for key, doubt in _doubts(keys):
-            if doubt not in told:
-                told.add(doubt)
-                say(f"the key {shown(key)} {doubt}")
-        yield keys
-
-
-def _doubts(keys: list[bytes]) -> Iterator[tuple[bytes, str]]:
-    """Yield keys that were probably not meant as they are, with the reason: at most one key for each reason."""
-    text = b"\n".join(keys) + b"\n"
-    if b" \n" in text:
-        yield next(key for key in keys if key.endswith(b" ")), "ends with a space, which counts as a part of it"
-    if len(keys[0]) > 1 and keys[0][:1] == keys[0][-1:] == b'"':
-        yield keys[0], "is in quotes, which count as a part of it; jq -r writes none"
-    try:
-        text.decode()
-    except UnicodeDecodeError as wrong:
-        key = keys[text.count(b"\n", 0, wrong.start)]
-        yield key, "is not UTF-8, and is placed by its bytes; if the list is from Windows, save it as UTF-8"
+    if has_input():
+        yield from checked_blocks(input_blocks(cast(BufferedReader, sys.stdin.buffer)), "key", say)
 
 
 def placement_options(command: Callable[..., Any]) -> Callable[..., Any]:

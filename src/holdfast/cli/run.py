@@ -49,7 +49,20 @@ class HoldersType(ParamType[int]):
         return int(value)
 
 
-@click.command("run", cls=Verb, help=HELP)
+class RunVerb(Verb):
+    """The verb ``run``. It says what to write for the option ``-c`` of flock."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as unknown:
+            if unknown.option_name not in ("-c", "--command"):
+                raise
+            hint = "a command line for the shell is written as in: holdfast run NAME -- sh -c 'a | b'"
+            raise click.UsageError(f"No such option {unknown.option_name!r}; {hint}", ctx) from None
+
+
+@click.command("run", cls=RunVerb, help=HELP)
 @click.argument("name")
 @click.argument("cmd", nargs=-1, required=True, type=CMD)
 @ttl_option

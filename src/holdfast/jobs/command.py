@@ -68,15 +68,12 @@ class JobCommand:
         found: list[bytes] = []
         argv, only_plain = self._protected
         for number, argument in enumerate(argv):
-            if argument == "{}":
-                found.extend(lines)
-                continue
-            if number in only_plain and not PLAIN.fullmatch(lines[0]):
+            if number in only_plain and not all(map(PLAIN.fullmatch, lines)):
                 raise Misuse(
                     "a shell would read this item as code: give it to the shell as an argument of its own, as in "
-                    "sh -c 'gzip \"$1\"' sh {}"
+                    "sh -c 'gzip \"$1\"' sh {}; through ssh, only items without special characters are safe"
                 )
-            found.append(os.fsencode(argument).replace(b"{}", lines[0]))
+            found += lines if argument == "{}" else [os.fsencode(argument).replace(b"{}", lines[0])]
         return found
 
     @cached_property

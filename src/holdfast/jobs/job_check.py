@@ -97,12 +97,12 @@ class JobCheck:
         """Complete the summary of a job that was finished before, and say why nothing was run."""
         summary = self._summary
         summary.status = "finished before" if counters.items else "nothing to do"
+        summarize(summary, self._records, state, counters, self._given.has if self._given else None)
         if self._settings.again and not self._given:
             summary.why = "nothing was run or deleted: --again was given no items"
         elif counters.items:
             is_another = self._records.notes(state).is_of_another(self._command.digest)
             by_whom = ", by another CMD" if is_another else ""
             done = count(counters.done, "item was", "items were")
-            failed = f", and {counters.failed} failed" if counters.failed else ""
+            failed = f", and {summary.failed} failed" if summary.failed else ""
             summary.why = f"nothing was run: {done} done before{by_whom}{failed}; --again runs all"
-        summarize(summary, self._records, state, counters, self._given.has if self._given else None)

@@ -5,30 +5,33 @@ from __future__ import annotations
 import io
 import os
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from io import BufferedIOBase
 from typing import IO, cast
 
 from ..errors import HoldfastError, Misuse
-from ..text_input import BLOCK_BYTES, input_blocks
+from ..text_input import BLOCK_BYTES, checked_blocks, input_blocks
 from .job_input import JobInput
 
 
-def start_reading(stream: IO[bytes], *, null: bool = False) -> JobInput:
+def start_reading(stream: IO[bytes], tell: Callable[[str], None], *, null: bool = False) -> JobInput:
     """Return the items of a stream, which a thread goes on reading.
 
     An item is a line of text. With ``null``, an item ends at a NUL byte instead, and keeps all its other bytes.
+    ``tell`` is called with a message about lines that were probably not meant as they are.
     """
     given = JobInput(is_complete=False)
-    threading.Thread(target=_read, args=(given, _own_stream(stream), null), name="holdfast-input", daemon=True).start()
+    arguments = (given, _own_stream(stream), tell, null)
+    threading.Thread(target=_read, args=arguments, name="holdfast-input", daemon=True).start()
     return given
 
 
-def _read(given: JobInput, stream: BufferedIOBase, null: bool) -> None:
+def _read(given: JobInput, stream: BufferedIOBase, tell: Callable[[str], None], null: bool) -> None:
     error: Exception | None = None
     try:
         with stream:
-            for lines in null_blocks(stream) if null else input_blocks(stream):
+            blocks = null_blocks(stream) if null else checked_blocks(input_blocks(stream), "item", tell, any_bytes=True)
+            for lines in blocks:
                 given.add(lines)
     except Misuse as wrong:
         error = wrong if null else Misuse(f"{wrong}; --null reads names that end with NUL bytes")
@@ -52,12 +55,19 @@ def _own_stream(stream: IO[bytes]) -> BufferedIOBase:
 
 
 def null_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
-    """Yield the parts of a stream that end with NUL bytes, without these bytes, in lists of many parts each."""
+    """Yield the parts of a stream that end with NUL bytes, without these bytes, in lists of many parts each.
+
+    Raises `Misuse` if the stream has lines instead, which would all become one item.
+    """
     rest: list[bytes] = []
+    has_null = False
     while block := stream.read1(BLOCK_BYTES):
         whole, null, last = block.rpartition(b"\0")
         if null:
             yield b"".join([*rest, whole]).split(b"\0")
-            rest = []
+            rest, has_null = [], True
         rest.append(last)
-    yield [b"".join(rest)]
+    last = b"".join(rest)
+    if not has_null and b"\n" in last:
+        raise Misuse("the input has line ends, but no NUL byte: write it with find -print0, or leave --null out")
+    yield [last]

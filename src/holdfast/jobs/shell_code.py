@@ -17,6 +17,9 @@ OTHER_SHELLS = frozenset({"fish", "csh", "tcsh", "pwsh", "powershell", "cmd", "s
 REMOTE = frozenset({"ssh", "rsh", "mosh"})
 """Commands that pass all their arguments to a shell on another machine."""
 
+SSH_VALUE = re.compile(r"-[^-BbcDEeFIiJLlmOoPpQRSWw]*[BbcDEeFIiJLlmOoPpQRSWw]")
+"""Options of ssh whose value is the next argument."""
+
 WRAPPERS = frozenset(
     {"sudo", "doas", "env", "nice", "ionice", "nohup", "setsid", "stdbuf", "time", "timeout", "sshpass"}
 )
@@ -39,7 +42,7 @@ OBSCURE = re.compile(
             rf"\[\[.*\s{COMPARISON}\s|\[\s+-v\b|\b(?:printf|test)\s+-v\b",
             r"\b(?:eval|trap|alias|source|let|declare|typeset|unset|ssh|rsh|su|watch|parallel|system|popen)\b",
             rf"\b(?:{SHELL}|script|flock|runuser)\b[^;|&\n]*\s-[a-zA-Z]*c\b|\b{SHELL}\s+<",
-            rf"\|\s*(?:sudo\s+)?(?:\S*/)?(?:{SHELL}|at|batch)\s*(?:-s\b|[;&|)\n<>]|$)",  # a shell that reads a pipe
+            rf"\|\s*(?:sudo\s+)?(?:\S*/)?(?:{SHELL}|at|batch)\s*(?:[-;&|)\n<>]|$)",  # a shell that reads a pipe
         )
     ),
     re.DOTALL,
@@ -72,15 +75,18 @@ def protected(argv: Sequence[str]) -> tuple[tuple[str, ...], frozenset[int]]:
 def _code(argv: Sequence[str]) -> tuple[str, int, bool] | None:
     """Return the name of a shell in a command line, the number of the argument that is its code, and if it is known.
 
-    Return None if no code of a shell has ``{}`` as a part. An argument that is exactly ``{}`` is meant to be code.
+    Return None if no code of a shell has ``{}`` as a part. If all the code is ``{}``, the items are meant to be code.
     """
     has_part = [number for number, one in enumerate(argv) if "{}" in one and one != "{}"]
     for number, argument in enumerate(argv):
         name = os.path.basename(argument).removesuffix(".exe")
         after = [one for one in has_part if one > number]
         is_command = number == 0 or os.path.basename(argv[0]) in WRAPPERS
-        if name in REMOTE and after and is_command:
-            return name, after[0], False
+        if name in REMOTE and is_command:
+            remote = _remote_command(argv, number + 1)
+            after += [one for one in remote if argv[one] == "{}" and len(remote) > 1]
+            if after:
+                return name, after[0], False
         if name in SHELLS:
             at = _after_options(argv, number + 1)
             if at in after:
@@ -90,6 +96,15 @@ def _code(argv: Sequence[str]) -> tuple[str, int, bool] | None:
             if at:
                 return name, at, False
     return None
+
+
+def _remote_command(argv: Sequence[str], start: int) -> range:
+    """Return the numbers of the arguments that ssh joins to the code for the remote shell: those after the host."""
+    has_host, number = False, start
+    while number < len(argv) and (argv[number].startswith("-") or not has_host):
+        has_host = has_host or not argv[number].startswith("-")
+        number += 2 if SSH_VALUE.fullmatch(argv[number]) else 1
+    return range(number, len(argv))
 
 
 def _after_options(argv: Sequence[str], start: int) -> int:
