@@ -356,7 +356,7 @@ def test_pictures_are_drawn_with_and_without_keys(paths: bytes, tmp_path: Path) 
         assert f"drawn: {file}" in done.stderr.decode()
         assert "d" not in verb or "d joins" in file.read_text("utf-8")
         assert ElementTree.parse(file).getroot().tag.endswith("svg")
-        assert bool(keys) == bool(done.stdout) or verb == ring
+        assert bool(keys) == bool(done.stdout)
 
 
 # Mistakes

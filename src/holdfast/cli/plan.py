@@ -96,10 +96,10 @@ def command(
         return
     if as_json:
         click.echo(json.dumps(plan.to_dict()))
-    elif plan.keys is None or summary:
+    elif summary or not has_input():
         show_moves(plan)
         show_text(printable(in_words(old, new, plan)))
-    else:
+    elif plan.keys is not None:
         moving = [(key, Move(step.source, step.target, step.drop)) for step in plan.steps for key in keys_of(step)]
         print_moves(old, new, [(plan.keys, moving)], replicas)
     if svg:
