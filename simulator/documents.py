@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 import json
 from collections.abc import Callable, Iterator, Sequence
 from random import Random
@@ -43,8 +44,13 @@ class DocumentServer:
         self.store = MemoryStore(waits=waits)
         self.tells_time = tells_time
         self._scheduler = scheduler
+        self._ids = itertools.count()
         self._seen: dict[tuple[str, str, int], float] = {}  # when the store got each state of each lease
         self._waiting: list[tuple[Call, Callable[[Any], None]]] = []
+
+    def new_id(self) -> str:
+        """Return an id for a write. Random ones would repeat, since some simulated processes have the same seed."""
+        return f"{next(self._ids):012x}"
 
     def serve(self, request: tuple[Call, Callable[[Any], None]]) -> None:
         """Execute a call, and send the reply."""
@@ -119,7 +125,7 @@ class DocumentLink:
         self._server = server
         self._requests, self._replies = routes
         environment = Environment(
-            clock.now, clock.wall, random.random, machine, lambda: f"{random.getrandbits(48):012x}",
+            clock.now, clock.wall, random.random, machine, server.new_id,
             waits=server.store.waits,
         )  # fmt: skip
         self._client = DocumentClient(environment, "", inbox, self._nudge)

@@ -21,6 +21,7 @@ from holdfast.contract import TOMBSTONE_S
 from holdfast.engines.common.queue_change import QueueChange, QueueTime
 from holdfast.engines.document import DocumentStore, Throttled, client, write_turns
 from holdfast.engines.document.client import DocumentClient, Environment
+from holdfast.engines.document.contents import RECENT
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.links import AT_ONCE, call_store
 from holdfast.engines.document.names import key_of
@@ -168,6 +169,36 @@ def test_a_write_that_may_have_been_executed_is_never_called_undone(orders: dict
     store.orders = orders
     with pytest.raises(OutcomeUnknown):
         one.leave("a")
+
+
+def test_a_put_that_later_writes_hide_is_unknown_and_a_paused_holders_is_refused(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    store = FaultyStore()
+    one, other = Machine(store), Machine(store)
+    tokens, read = itertools.count(1), store.read
+
+    def opened_by(machine: Machine) -> Any:
+        """Open the cell, and return a request that writes it."""
+        fence = Fence("lock:x", next(tokens), "a", 1)
+        version = machine.call(machine.engine.open("c", fence)).version
+        return machine.engine.put("c", fence, version, f"op {fence.token}", b"v", [])
+
+    def crowd(key: str, timeout_s: float) -> Any:
+        monkeypatch.setattr(store, "read", read)
+        for _ in range(2 * RECENT):
+            opened_by(other)
+        return read(key, timeout_s)
+
+    put = opened_by(one)
+    store.orders["write"] = ["resend"]
+    monkeypatch.setattr(store, "read", crowd)
+    with pytest.raises(OutcomeUnknown):
+        one.call(put)
+    put = opened_by(one)
+    one.now += 20
+    crowd("holdfast", 1.0)
+    assert not one.call(put).accepted
 
 
 def test_an_outage_after_an_unanswered_write_is_an_unknown_outcome() -> None:

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from ...errors import Misuse, OutcomeUnknown, Unavailable
-from ...model import NEVER_S, ClaimStatus, Listed, Signal, Turnstile
+from ...model import NEVER_S, CellReply, ClaimStatus, Listed, Signal, Turnstile
 from ..common.queue_change import ClaimQueue, QueueChange
 from .bells import ring
 from .contents import CELL, QUEUE, RECENT, CellState, Format, Known, QueueState, from_text, name_in, to_text
@@ -34,6 +34,12 @@ T = TypeVar("T")
 QUEUES_KEPT = 4096
 CELLS_KEPT = 64
 """How many documents a client remembers, the last used ones. To forget one costs a request, and never a lease."""
+
+CELL_KNOWN_S = 1.0
+"""For how long a client writes a cell without reading it first.
+
+If a write is refused, and many others came since the last read, the client cannot rule out that its own is among them.
+"""
 
 MOST_PAUSE_S = 0.5
 """The longest pause after several writes that others overtook."""
@@ -406,8 +412,8 @@ class DocumentClient:
     # -- cells
 
     def change_cell(
-        self, name: str, decide: Callable[[CellState | None], Outcome[CellState | None, T]], until: float
-    ) -> Steps[T]:
+        self, name: str, decide: Callable[[CellState | None], Outcome[CellState | None, CellReply]], until: float
+    ) -> Steps[CellReply]:
         """Change a cell (a stored value), and return the reply."""
         yield from self._prepare(until)
         key = key_of("cell", self._namespace, name)
@@ -418,9 +424,18 @@ class DocumentClient:
             while len(self._cells) > CELLS_KEPT:
                 self._cells.popitem(last=False)
 
-        return (
-            yield from self._change(CELL, key, name, self._cells.get(key), lambda state, _: decide(state), keep, until)
-        )
+        def decide_unless_done(state: CellState | None, may_be_done: bool) -> Outcome[CellState | None, CellReply]:
+            outcome = decide(state)
+            if may_be_done and not outcome.reply.accepted:
+                raise OutcomeUnknown(
+                    f"others have written the cell {name} since, which hides whether this write counted"
+                )
+            return outcome
+
+        known = self._cells.get(key)
+        if known is not None and self._clock() - known.answered_at > CELL_KNOWN_S:
+            known = None
+        return (yield from self._change(CELL, key, name, known, decide_unless_done, keep, until))
 
     def read_cell(self, name: str, until: float) -> Steps[CellState | None]:
         """Return the content of a cell (a stored value), or None if it does not exist."""
