@@ -58,7 +58,7 @@ def test_a_lock_by_flags_comes_with_its_code_its_reasons_and_its_runner_up(on: C
         "How to take the lock:\n  wait in the queue each time: ",
         "not by polling",
         "Other locks on this engine, with 8 processes",
-        "--survive restart,node --sites one --site-loss stop --running etcd",
+        "--survive restart,node --sites 1 --site-loss stop --running etcd",
         "Figures: python -m bench.choosing",
     ):
         assert told in done.out

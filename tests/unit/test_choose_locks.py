@@ -73,7 +73,7 @@ def test_what_does_not_meet_a_requirement_is_never_recommended(answers: LockAnsw
         if "node" in answers.survive:
             assert key in (GOES_ON_WITHOUT_A_NODE if answers.double == "waste" else MAY_LOSE_A_NODE_AND_KEEP_ALL)
         if answers.site_loss == "continue":
-            assert answers.sites == "three", "two data centres have no majority"
+            assert answers.sites == "3", "two data centres have no majority"
             assert key in (GOES_ON_WITHOUT_A_NODE if answers.double == "waste" else MAY_LOSE_A_NODE_AND_KEEP_ALL)
         if "power" in answers.survive and answers.double != "waste":
             assert key in KEEPS_ALL_WITHOUT_POWER
@@ -274,18 +274,18 @@ def test_all_combinations_of_what_matters_most_have_an_answer_or_a_reason() -> N
         assert best is not None, (machines, double, survive)
 
 
-@pytest.mark.parametrize("sites", ["one", "two"])
+@pytest.mark.parametrize("sites", ["1", "2"])
 def test_without_a_third_site_nothing_goes_on_by_itself_and_the_ways_out_are_named(sites: str) -> None:
     advice = advise(answered("many", "token", sites=sites, site_loss="continue"), RELEASE)
     assert advice.choice.best is None
     third, others = advice.warnings
-    assert "--sites three" in third
+    assert "--sites 3" in third
     assert "synchronous standby" in others
     assert "its own engine" in others
 
 
 @pytest.mark.parametrize(
-    ("sites", "site_loss", "said"), [("two", "stop", "really is off"), ("three", "continue", "no data centre has a")]
+    ("sites", "site_loss", "said"), [("2", "stop", "really is off"), ("3", "continue", "no data centre has a")]
 )
 def test_advice_for_several_sites_says_what_to_do_about_them(sites: str, site_loss: str, said: str) -> None:
     advice = advise(answered("many", "token", sites=sites, site_loss=site_loss, survive=frozenset({"node"})), RELEASE)

@@ -33,8 +33,8 @@ QUESTIONS = (
     Question(
         "sites",
         "In how many data centres can the servers of the lock service run?",
-        {"one": "in one", "two": "in two", "three": "in three or more; one of them may be small"},
-        "one",
+        {"1": "in one", "2": "in two", "3": "in three or more; one of them may be small"},
+        "1",
     ),
     Question(
         "site_loss",

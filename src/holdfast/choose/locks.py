@@ -95,9 +95,9 @@ def rules(answers: LockAnswers) -> list[Rule[LockCandidate]]:
     def site(one: Deployment) -> str | None:
         if answers.site_loss == "stop":
             return None
-        if answers.sites == "one" or not one.servers:
+        if answers.sites == "1" or not one.servers:
             return "all of it is in the data centre that is lost"
-        if answers.sites == "two":
+        if answers.sites == "2":
             return "with two data centres, the one that is left has no majority, so it cannot go on by itself"
         return survives("node")(one)
 
@@ -175,13 +175,13 @@ def advise(answers: LockAnswers, measured: MeasuredLocks) -> LockAdvice:
 def _site_warnings(answers: LockAnswers, best: Deployment | None) -> list[str]:
     """Return what to do about the loss of a data centre. ``best`` is None if no deployment is suitable."""
     found: list[str] = []
-    if answers.site_loss == "continue" and answers.sites != "three":
+    if answers.site_loss == "continue" and answers.sites != "3":
         found.append(
             "locks only go on by themselves with servers at three sites; one small server at another provider is "
-            "enough for the third (--sites three)"
+            "enough for the third (--sites 3)"
         )
         found.append(
-            "with two data centres, a person can promote a synchronous standby (--sites two --site-loss stop "
+            "with two data centres, a person can promote a synchronous standby (--sites 2 --site-loss stop "
             "--survive node), or each data centre can have its own engine for its own data"
         )
     if best is None or not best.servers:
@@ -191,7 +191,7 @@ def _site_warnings(answers: LockAnswers, best: Deployment | None) -> list[str]:
             "spread the servers so that no data centre has a majority of them. Put a primary, its copy and the tool "
             "that promotes the copy in different data centres"
         )
-    elif answers.sites == "two":
+    elif answers.sites == "2":
         found.append(
             "if the data centre with the primary or with most of the servers is lost, locks stop. Make sure that it "
             "really is off before you start the engine in the other one; only a synchronous standby there is sure "
