@@ -200,7 +200,7 @@ def test_what_only_looks_creates_no_file_and_names_the_missing_one(
 def test_status_is_a_table_for_people_and_json_for_programs(on: Commands, client: holdfast.sync.Client) -> None:
     assert on.status() == []
     assert on.run("status").out == "nobody holds anything\n"
-    with client.lock("invoice:42") as lease, client.semaphore("gpu", 4, weight=3).acquire():
+    with client.lock("invoice:42", payload=b"Ada") as lease, client.semaphore("gpu", 4, weight=3).acquire():
         table = on.run("status")
         assert table.code == 0
         title, columns, *rows = [line.split() for line in table.out.splitlines()]
@@ -212,6 +212,7 @@ def test_status_is_a_table_for_people_and_json_for_programs(on: Commands, client
         (claim,) = lock["claims"]
         assert (claim["owner"], claim["token"], claim["admitted"]) == ("other:1", lease.token, True)
         assert 0 < claim["remaining_s"] <= 15
+        assert claim["payload"] == "Ada"
         assert (semaphore["capacity"], semaphore["holders"], semaphore["claims"][0]["weight"]) == (4, 1, 3)
 
 

@@ -75,7 +75,7 @@ def lock_as_dict(snapshot: Snapshot) -> dict[str, Any]:
         "capacity": snapshot.capacity,
         "holders": len(snapshot.admitted),
         "waiting": len(snapshot.waiting),
-        "claims": [claim_as_dict(claim) for claim in snapshot.claims],
+        "claims": [{**claim_as_dict(claim), "payload": text(claim.payload)} for claim in snapshot.claims],
     }
 
 

@@ -56,7 +56,7 @@ class LockOptions(CommonLockOptions, total=False):
       holdfast.
     - ``batch_s``: (sticky) how long this client may go on acquiring the lock once another client wants it. 0 by
       default.
-    - ``payload``: bytes that ``holdfast status`` and ``members()`` show beside the claim.
+    - ``payload``: bytes that ``holdfast status --json`` and ``members()`` show beside the holder.
     """
 
     on_busy: OnBusy
