@@ -99,7 +99,7 @@ bench-placement: $(VENV)/.ready-bench ## placement beside its peers, some minute
 bench-fleet: $(VENV)/.ready-bench ## leaders, partitions, a sale and a storm, 45 minutes; writes docs/measured/fleet.md (ENGINE=redis BENCH_ARGS='--part sale')
 	@$(BIN)/python -m bench.fleet $(if $(ENGINE),--engine '$(ENGINE)') $(BENCH_ARGS)
 
-bench-store: $(VENV)/.ready-bench ## the store beside RedisCluster and HashClient while nodes die and come, 25 minutes; writes docs/measured/store.md (BENCH_ARGS='--part deaths')
+bench-store: $(VENV)/.ready-bench ## the store beside RedisCluster and HashClient while nodes die and come, 15 minutes; writes docs/measured/store.md (BENCH_ARGS='--part deaths')
 	@$(BIN)/python -m bench.store $(BENCH_ARGS)
 
 sim: $(VENV)/.ready-test ## the protocols in a simulated world, some thousand acquisitions a second (SEEDS=1-20000 SIM_ARGS='--protocol lock')

@@ -124,7 +124,9 @@ class ClaimRegistry(ABC):
     def mark_gone(self, claim_state: ClaimState) -> None:
         """Record that a lease has expired or was taken away."""
         claim_state.first_sent = None
-        self.lose(claim_state, f"{self.engine.capabilities.engine} no longer knows the claim")
+        self.lose(
+            claim_state, f"{self.engine.capabilities.engine} no longer knows the claim: it expired or was evicted"
+        )
 
     # -- ends
 
