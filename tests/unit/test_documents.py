@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import json
 import os
 import signal
 import threading
@@ -21,7 +22,7 @@ from holdfast.contract import TOMBSTONE_S
 from holdfast.engines.common.queue_change import QueueChange, QueueTime
 from holdfast.engines.document import DocumentStore, Throttled, client, write_turns
 from holdfast.engines.document.client import DocumentClient, Environment
-from holdfast.engines.document.contents import RECENT
+from holdfast.engines.document.contents import OBSERVED_TOMBSTONES, RECENT
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.links import AT_ONCE, call_store
 from holdfast.engines.document.names import key_of
@@ -510,6 +511,33 @@ def test_a_delayed_first_write_gets_no_token_below_that_of_a_deleted_document(mo
     monkeypatch.setattr(store, "write", delayed)
     token = late.call(late.engine.enter(LOCK, late.claim("late"), False)).token
     assert token > tokens[0]
+
+
+def test_a_client_whose_clock_stood_still_gets_a_token_above_those_of_a_deleted_document(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    store = MemoryStore()
+    frozen, other = Machine(store), Machine(store)
+    monkeypatch.setattr(store, "time", lambda timeout_s: 1e9 + other.now)
+    frozen.call(frozen.engine.ping())
+    other.now += 60
+    token = other.call(other.engine.enter(LOCK, other.claim("other"), False)).token
+    other.leave("other")
+    other.now += 2
+    other.clear_away()
+    assert store.list("queue.", "", 1.0) == []
+    assert frozen.call(frozen.engine.enter(LOCK, frozen.claim("frozen"), False)).token > token
+
+
+def test_a_tombstone_counts_though_its_writers_clock_is_late_and_old_ones_do_not_pile_up() -> None:
+    store = MemoryStore(tells_time=False)
+    for number in range(3 * OBSERVED_TOMBSTONES):
+        wall = 1e9 + 2 * TOMBSTONE_S * number
+        operator = Machine(store, wall=wall)
+        operator.call(operator.engine.leave(LOCK, f"c{number}", True))
+        assert Machine(store, wall=wall + 86400).enter(f"c{number}") is State.TOMBSTONED
+    (key,) = store.list("queue.", "", 1.0)
+    assert len(json.loads(store.read(key, 1.0).text)["tombstones"]) == OBSERVED_TOMBSTONES + 1
 
 
 def test_a_document_is_deleted_once_its_tombstones_have_expired(monkeypatch: pytest.MonkeyPatch) -> None:

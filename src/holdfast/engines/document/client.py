@@ -249,14 +249,17 @@ class DocumentClient:
         yield from self._prepare(until)
         key = key_of("queue", self._namespace, turnstile.address)
 
+        timed: QueueState | None = None  # the state that the document had before the store's clock was read
+
         def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, tuple[T] | None]:
             before = state or QueueState(None)
             moment = self._timing.moment()
             change = QueueChange(before.queue, turnstile, moment, before.last_token, before.tombstones)
             reply = operate(change, may_be_done)
-            if state is None and change.last_token and isinstance(self._timing, StoreClock):
-                # While this write is on its way, others may create the document, get higher tokens, and delete it
-                # after `REST_S`. The write would still succeed. So create an empty document first, without a reply.
+            is_first_token = change.last_token and not before.last_token
+            if is_first_token and isinstance(self._timing, StoreClock) and (state is None or state is not timed):
+                # The first token has to be higher than those of deleted documents of this queue. So create an empty
+                # document, and read the store's clock after that. There is no reply yet.
                 return Outcome(before, None)
             if not change.changed and not (marks and self._lacks_marks(before)):
                 return Outcome(state, (reply,))
@@ -280,6 +283,8 @@ class DocumentClient:
             if self._clock() >= until:
                 raise Unavailable(f"the store took too long to create the document of {turnstile.address}")
             known, reads = self._queues.get(key), False
+            timed = None if known is None else known.state
+            yield from self._read_clock(until, StoreClock(self._clock))
         (reply,) = done
         if told is not None:
             queue = self._queue(key)

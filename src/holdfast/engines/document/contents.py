@@ -22,6 +22,12 @@ RECENT = 8
 By them, a client recognises its own write if the reply was lost."""
 
 
+OBSERVED_TOMBSTONES = 16
+"""How many of the newest tombstones in a document end without regard to the clocks of other machines.
+
+Older ones end at their stored time. Otherwise they would pile up where no client lives long enough to see one end."""
+
+
 class QueueState(NamedTuple):
     """The queue of a lock, as it is stored in a document."""
 
@@ -152,9 +158,14 @@ def _load_queue(fields: dict[str, Any], known: QueueState | None, timing: Timing
         kind, _, name = fields["name"].partition(":")
         claims = {one["id"]: _load_entry(one, before.get(one["id"]), shift_s, timing) for one in fields["claims"]}
         queue = ClaimQueue(Turnstile(kind, name, fields["capacity"], fields["announces"]), claims)
-    tombstones = {
-        id: Tombstone(until - shift_s, existed) for id, (until, existed) in fields.get("tombstones", {}).items()
-    }
+    tombstones: dict[str, Tombstone] = {}
+    stored = fields.get("tombstones", {})
+    for number, (id, (until, existed)) in enumerate(stored.items()):
+        if number >= len(stored) - OBSERVED_TOMBSTONES:
+            ends_at = timing.tombstone_end(until, None if known is None else known.tombstones.get(id))
+        else:
+            ends_at = until - shift_s
+        tombstones[id] = Tombstone(ends_at, existed)
     return QueueState(queue, fields["token"], tombstones or NO_TOMBSTONES)
 
 

@@ -12,8 +12,9 @@ import sys
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
+from ...contract import TOMBSTONE_S
 from ...errors import HoldfastError
-from ..common.queue_change import QueueEntry, QueueTime
+from ..common.queue_change import QueueEntry, QueueTime, Tombstone
 from ..sqlite.clock import boot_id
 
 DRIFT_SHARE = 0.01
@@ -44,6 +45,10 @@ class Timing(Protocol):
 
     def lease_end(self, fields: Mapping[str, Any], known: QueueEntry | None) -> float:
         """Return the time at which a lease ends."""
+        ...
+
+    def tombstone_end(self, stored: float, known: Tombstone | None) -> float:
+        """Return the time until which a tombstone counts. ``stored`` is the time in the document."""
         ...
 
     def first_seen(self, entry: QueueEntry) -> tuple[tuple[str, float], ...]: ...
@@ -81,6 +86,9 @@ class StoreClock:
     def lease_end(self, fields: Mapping[str, Any], known: QueueEntry | None) -> float:
         return float(fields["ends"])
 
+    def tombstone_end(self, stored: float, known: Tombstone | None) -> float:
+        return stored
+
     def first_seen(self, entry: QueueEntry) -> tuple[tuple[str, float], ...]:
         return ()
 
@@ -111,6 +119,9 @@ class ObservedTime:
             return known.ends_at
         seen = dict(fields.get("seen", ())).get(self._machine, self._clock())
         return float(min(seen, self._clock()) + fields["ttl"] * (1 + DRIFT_SHARE))
+
+    def tombstone_end(self, stored: float, known: Tombstone | None) -> float:
+        return self._clock() + TOMBSTONE_S if known is None else known.until
 
     def first_seen(self, entry: QueueEntry) -> tuple[tuple[str, float], ...]:
         if len(entry.first_seen) >= MACHINES or any(machine == self._machine for machine, _ in entry.first_seen):
