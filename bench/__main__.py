@@ -1,6 +1,7 @@
 """Compare holdfast's locks with those of other libraries: ``python -m bench``, or `make bench`.
 
-The full run writes docs/measured/locks.md. A run with one engine (``--engine redis``) or with ``--quick`` only prints.
+The full run writes docs/measured/locks.md, the table of servers.md, and the figures of `holdfast choose`. A run with
+one part (``--engine redis``) only prints, and so does one with ``--quick``, unless it has ``--publish``.
 """
 
 from __future__ import annotations
@@ -10,77 +11,139 @@ import contextlib
 import re
 import sys
 import time
+import traceback
+from collections import defaultdict
 from importlib import metadata
 from pathlib import Path
 
-from . import leases, report, shipped, targets
+from . import kubernetes, leases, report, shipped, targets
 from .common import machine
 from .peers import ENGINES, NOT_HERE, engine, java
-from .workloads import QUICK, Effort, Figures, Say, available, contests, pairs, round_trips
+from .server_cost import costs
+from .server_cost.page import updated
+from .server_cost.servers import KINDS
+from .workloads import QUICK, Effort, Say, available, contests, pairs, round_trips
 
 PAGE = Path(__file__).parents[1] / "docs" / "measured" / "locks.md"
-LEASES = "leases"
+SERVERS_PAGE = PAGE.with_name("servers.md")
+PARTS = (*ENGINES, "elections", "servers", "leases")
 LIBRARIES = (
     "redis", "python-redis-lock", "pottery", "sherlock", "tooz", "kazoo", "etcd3gw", "psycopg", "filelock",
-    "portalocker", "fasteners",
+    "portalocker", "fasteners", "pymysql", "kubernetes",
 )  # fmt: skip
 
 
-def main() -> None:
-    """Measure the engines that the command line names, and print or write the page."""
+class Run:
+    """One run of the benchmark, which collects the parts of the results page."""
+
+    def __init__(self, effort: Effort) -> None:
+        self.effort = effort
+        self.server_costs: dict[str, costs.Costs] = {}
+        self.failed: list[str] = []
+        """The parts that could not be measured."""
+        self._started = time.monotonic()
+        self._aims = defaultdict[str, list[targets.Target]](list)
+        self._sections: list[str] = []
+        self._left_out: list[str] = []
+
+    def say(self, line: str) -> None:
+        """Report progress."""
+        print(f"  {time.monotonic() - self._started:5.0f} s  {line}", file=sys.stderr, flush=True)
+
+    def leave_out(self, line: str) -> None:
+        """Report that something could not be measured, now and at the end of the page."""
+        self.say(line)
+        self._left_out.append(line)
+
+    def add(self, part: str) -> None:
+        """Measure one of `PARTS`. If that fails, say so, and keep the results of the others."""
+        self.say(part)
+        try:
+            if part == "elections":
+                elections = kubernetes.measure(self.effort.kills)
+                self._sections.append(kubernetes.section(elections))
+                self._aims["Kubernetes"] += targets.of_elections(elections)
+            elif part == "servers":
+                self._add_server_costs()
+            elif part == "leases":
+                self._sections.append(leases.main())
+            else:
+                found = measure(part, self.effort, self.say, self.leave_out)
+                self._sections.append(report.section(found))
+                self._aims[found.engine.title] += targets.of_locks(found)
+        except Exception as error:  # servers and libraries raise errors of many kinds
+            if not isinstance(error, NOT_HERE):
+                traceback.print_exc()
+            self.failed.append(part)
+            self.leave_out(f"{part}: {type(error).__name__}: {error}")
+
+    def _add_server_costs(self) -> None:
+        for name, kind in KINDS.items():
+            found = self.server_costs[kind.title] = costs.measure(name, self.effort.pair_rounds, 2 * self.effort.pairs)
+            self._aims["The [costliest operation](servers.md) for each server"].append(
+                targets.of_server(kind.title, found)
+            )
+            if name == "redis":
+                self._aims[kind.title].insert(1, targets.of_renewal(found))
+
+    def page(self) -> str:
+        """Return the results page."""
+        minutes = (time.monotonic() - self._started) / 60
+        parts = [head(self.effort, minutes), targets.section(self._aims), *self._sections, *without(self._left_out)]
+        return "\n".join(parts)
+
+
+def main() -> int:
+    """Measure the parts that the command line names, and print or write the page. Return the exit code."""
     parser = argparse.ArgumentParser(prog="bench", description="Measure locks beside their peers.")
-    parser.add_argument("--engine", action="append", choices=[*ENGINES, LEASES], help="only this one (repeatable)")
+    parser.add_argument("--engine", action="append", choices=PARTS, help="only this one (repeatable)")
     parser.add_argument("--quick", action="store_true", help="about a minute an engine: a first look, no more")
     parser.add_argument("--rounds", type=int, help="of contests (3), and a fifth of those of free locks")
     parser.add_argument("--page", type=Path, help="write the page to this file")
+    parser.add_argument("--publish", action="store_true", help="with --quick: write all that the full run writes")
     options = parser.parse_args()
+    if options.publish and options.engine:
+        parser.error("--publish needs all engines, because `holdfast choose` shows figures of each")
     effort = QUICK if options.quick else Effort()
     if options.rounds:
         effort = effort._replace(rounds=options.rounds, pair_rounds=5 * options.rounds)
-    started = time.monotonic()
-    left_out: list[str] = []
-
-    def say(line: str) -> None:
-        print(f"  {time.monotonic() - started:5.0f} s  {line}", file=sys.stderr, flush=True)
-
-    def leave_out(line: str) -> None:
-        say(line)
-        left_out.append(line)
-
-    chosen = options.engine or [*ENGINES, LEASES]
-    found = [measure(name, effort, say, leave_out) for name in ENGINES if name in chosen]
-    parts = [report.section(one) for one in found]
-    if LEASES in chosen:
-        parts.append(leases.main())
-    aims = [f"### {one.engine.title}\n\n{rows}" for one in found if (rows := targets.targets(one))]
-    minutes = (time.monotonic() - started) / 60
-    page = "\n".join([head(effort, minutes), *(["## Targets\n", *aims] if aims else []), *parts, *without(left_out)])
+    run = Run(effort)
+    for part in PARTS:
+        if part in (options.engine or PARTS):
+            run.add(part)
+    page = run.page()
     print(page)
-    target = options.page or (None if options.engine or options.quick else PAGE)
-    if target:
-        target.write_text(page)
-    if target == PAGE:
-        shipped.ship("locks", page)
+    if options.page:
+        options.page.write_text(page)
+    if options.publish or not (options.engine or options.quick or options.page):
+        if run.failed:
+            run.say(f"{PAGE.name} was not written, because these parts are missing: {', '.join(run.failed)}")
+        else:
+            publish(page, run.server_costs)
+    return 1 if run.failed else 0
+
+
+def publish(page: str, server_costs: dict[str, costs.Costs]) -> None:
+    """Write the results to the documentation, and to the data of `holdfast choose`."""
+    PAGE.write_text(page)
+    SERVERS_PAGE.write_text(updated(SERVERS_PAGE.read_text(), server_costs))
+    shipped.ship("locks", page)
 
 
 def measure(name: str, effort: Effort, say: Say, leave_out: Say) -> report.Found:
-    """Measure all locks on one server. Libraries and servers that are not installed are reported by ``leave_out``."""
+    """Measure all locks on one server. Libraries that are not installed are reported by ``leave_out``."""
     of = engine(name)
     with contextlib.ExitStack() as stack:
-        urls = {}
-        for one in dict.fromkeys([name, *(peer.at for peer in of.peers if peer.at)]):
+        urls = {name: stack.enter_context(of.serve())}
+        for other in {peer.at for peer in of.peers if peer.at}:
             with contextlib.suppress(*NOT_HERE):
-                urls[one] = stack.enter_context(engine(one).serve())
-        if name not in urls:
-            leave_out(f"{of.title}: its server is not installed (make servers)")
-            return report.Found(of, "Not measured", [], {}, {}, {})
+                urls[other] = stack.enter_context(engine(other).serve())
         peers = available(of, urls, leave_out)
         free = [peer for peer in peers if peer.use != "contended"]
         wanted = [peer for peer in peers if peer.use != "pair"]
         trips = {peer.name: round_trips(urls[name], peer) for peer in free}
         say(f"{of.title}: free locks")
-        server: dict[str, Figures] = {}
-        times = pairs(of, urls[name], free, effort, server)
+        times, server = pairs(of, urls[name], free, effort)
         contended = contests(of, urls, wanted, effort, say, leave_out)
         return report.Found(of, of.version(urls[name]), peers, times, trips, contended, server)
 
@@ -93,22 +156,17 @@ Made by `make bench` in {minutes:.0f} minutes: {machine()}.
 
 {", ".join(versions())}.
 
-- A cell is the median of all rounds, in brackets the least and the most. Rounds are interleaved: in each, all peers
-  take their turns. A ratio is taken within each round. The machine is small and shared: trust ratios above about 1.5.
-- *A free lock*: {effort.pair_rounds} rounds of {effort.pairs} pairs by one process. Client and server sleep and wake on
-  the same few cores, which makes a round trip one of two lengths. Round trips are counted by a relay on the way.
+- A cell is the median of all rounds, in brackets the least and the most. In each round all locks take their turns, and
+  a ratio is taken within the round. The machine is small and shared: trust ratios above about 1.5.
+- *A free lock*: {effort.pair_rounds} rounds of at least {effort.pairs} pairs by one process.
 - *One key*: each process takes the lock again and again, {effort.rounds} × {effort.seconds:g} s. **Hand-overs** are
-  acquisitions by another process than the last. A lock that polls is mostly taken again by the process that just gave
-  it back: its acquisitions per second say little, and stand last; so do its percentiles: see the longest wait. Waits
-  include the last one of every process, however late it ended.
-- Jain's index is 1 where all processes got the same, 1/n where one got everything.
-- Commands are what clients sent: on Redis by MONITOR, PostgreSQL's statements (both in one run of their own, since
-  counting slows the server down), ZooKeeper's packets, etcd's messages. CPU is that of all threads of the clients.
-- *Server CPU* is the processor time of the server's processes. *In commands* is Redis's own measurement of the time in
-  which it executes what clients sent, and serves nobody else.
-- A peer is *fair* if its waiters stand in a queue, and if Jain's index was {report.FAIR} or more. Ratios are to the
-  best fair peer of that engine, figure by figure.
-- On asyncio each process has a loop with one task. In Java it is {java.JVMS} warm JVMs whose threads contend instead.
+  acquisitions by another process than the last. A lock that polls is mostly taken again by the process that just
+  released it, so its acquisitions say little. A time in the name of such a lock is how often it polls.
+- Jain's index is 1 where all processes got the same, 1/n where one got everything. *Max ms* is the longest wait.
+- *Commands* are what clients sent, and *CPU* is the time of all their threads. *Server CPU* is the processor time of
+  the server's processes. *In commands* is Redis's own measurement of the time in which it serves nobody else.
+- On asyncio each process has a loop with one task. In Java the threads of {java.JVMS} warm JVMs compete instead.
+- A sticky lock that is kept sends no request, so it is measured on Redis only.
 """
 
 
@@ -118,7 +176,9 @@ def versions() -> list[str]:
     for name in LIBRARIES:
         with contextlib.suppress(metadata.PackageNotFoundError):
             found.append(f"{name} {metadata.version(name)}")
-    java_names = re.findall(r"<artifactId>(redisson|curator)\S*</artifactId>\s*<version>(.*?)<", java.POM.read_text())
+    java_names = re.findall(
+        r"<artifactId>(redisson|curator|shedlock)\S*</artifactId>\s*<version>(.*?)<", java.POM.read_text()
+    )
     return [*found, *(" ".join(one) for one in java_names)]
 
 
@@ -128,4 +188,4 @@ def without(left_out: list[str]) -> list[str]:
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -13,8 +13,6 @@ from typing import TypeVar
 
 from holdfast.lab.servers import ServerProcess
 
-from .server_time import PROCESSES
-
 S = TypeVar("S", bound=ServerProcess)
 
 
@@ -22,8 +20,6 @@ S = TypeVar("S", bound=ServerProcess)
 def serving(kind: Callable[[Path], S]) -> Iterator[S]:
     """Start a server in a temporary folder, and stop it at the end of the block."""
     with tempfile.TemporaryDirectory() as folder, kind(Path(folder)) as server:
-        if server.process is not None and (url := getattr(server, "url", "")):
-            PROCESSES[url] = [server.process.pid]
         yield server
 
 

@@ -1,39 +1,44 @@
 """python -m bench.kubernetes [--kills N]: how long a Kubernetes cluster has no leader, beside client-go's election.
 
-Both have leases of 15 s, and two candidates that stand by. `make bench ENGINE=kubernetes` measures locks.
+Both have leases of 15 s, and two candidates that stand by. `make bench` measures this, too.
 """
 
 from __future__ import annotations
 
 import argparse
-import functools
-import os
 import queue
 import shutil
 import signal
-import statistics
 import subprocess
 import sys
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import holdfast
 from holdfast.lab.servers.kubernetes import KubernetesServer
 
 from .common import serving
+from .placement_timing import table
+from .report import spread
 
 GO = Path(__file__).with_name("go")
-BUILT = Path(__file__).parents[1] / "build" / "bench-go" / "election"
+ROOT = Path(__file__).parents[1]
+BUILT = ROOT / "build" / "bench-go" / "election"
 CANDIDATES, TTL_S = 3, 15
+LEAVES, KILLED = "leaves", "is killed"
+
+Elections = dict[tuple[str, str], list[float]]
+"""The seconds without a leader, by the library and by how the last leader ended."""
 
 
 class Candidate:
     """A process that prints a line when it leads, and goes on until it is ended."""
 
     def __init__(self, command: list[str], led: queue.SimpleQueue[tuple[float, Candidate]]) -> None:
-        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, cwd=ROOT)
         threading.Thread(target=self._read, args=(led,), daemon=True).start()
 
     def _read(self, led: queue.SimpleQueue[tuple[float, Candidate]]) -> None:
@@ -72,14 +77,44 @@ def candidate(url: str) -> None:
             signal.pause()
 
 
-def client_go(server: KubernetesServer) -> Callable[[int], list[str]] | None:
-    """Build the candidate of client-go, and return its command line. None if there is no Go."""
-    if shutil.which("go") is None:
-        return None
+def ours(server: KubernetesServer) -> Callable[[int], list[str]]:
+    """Return the command line of holdfast's candidates in a new namespace."""
+    command = [sys.executable, "-m", "bench.kubernetes", "--candidate", server.new_url()]
+    return lambda _: command
+
+
+def client_go(server: KubernetesServer) -> Callable[[int], list[str]]:
+    """Build the candidate of client-go, and return its command line for a new namespace."""
     subprocess.run(["go", "build", "-o", BUILT, "."], cwd=GO, check=True)
     namespace = server.new_namespace()
     file = server.kubeconfig(namespace)
     return lambda number: [str(BUILT), str(file), namespace, f"c{number}"]
+
+
+def measure(kills: int) -> Elections:
+    """End the leaders of both libraries ``kills`` times in each way. client-go is left out if there is no Go."""
+    libraries = {"holdfast": ours, **({"client-go": client_go} if shutil.which("go") else {})}
+    found: Elections = {}
+    with serving(KubernetesServer) as server, ThreadPoolExecutor() as threads:
+        for how, by in ((LEAVES, signal.SIGTERM), (KILLED, signal.SIGKILL)):
+            commands = {name: command(server) for name, command in libraries.items()}
+            # The libraries run at the same time, since nearly all that they do is wait.
+            running = {name: threads.submit(elections, command, by, kills) for name, command in commands.items()}
+            found |= {(name, how): one.result() for name, one in running.items()}
+    return found
+
+
+def section(found: Elections) -> str:
+    """Return the part of the results page about elections."""
+    ways = (LEAVES, KILLED)
+    rows = [
+        [name, *(spread([1e3 * one for one in found[name, how]]) for how in ways)]
+        for name in dict.fromkeys(name for name, _ in found)
+    ]
+    note = f"The time until the next of {CANDIDATES} candidates leads, with leases of {TTL_S} s.\n"
+    return "\n".join(
+        ["## Elections on Kubernetes\n", note, table(["", *(f"ms after a leader {how}" for how in ways)], rows)]
+    )
 
 
 def main() -> None:
@@ -88,24 +123,10 @@ def main() -> None:
     parser.add_argument("--candidate", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.candidate:
-        return candidate(options.candidate)
-    with serving(functools.partial(KubernetesServer)) as server:
-        ours = [sys.executable, "-m", "bench.kubernetes", "--candidate", server.new_url()]
-        rivals = {"holdfast": lambda _: ours, "client-go": client_go(server)}
-        for how, by in (("leaves", signal.SIGTERM), ("is killed", signal.SIGKILL)):
-            for name, command in rivals.items():
-                if command is None:
-                    print(f"{name}: not measured, since go is not installed")
-                    continue
-                found = sorted(elections(command, by, options.kills))
-                print(
-                    f"{name}, the leader {how}: the next one leads after {statistics.median(found):.2f} s "
-                    f"({found[0]:.2f} to {found[-1]:.2f})",
-                    flush=True,
-                )
-    return None
+        candidate(options.candidate)
+    else:
+        print(section(measure(options.kills)))
 
 
 if __name__ == "__main__":
-    os.environ.setdefault("PYTHONPATH", os.pathsep.join(sys.path))
     main()

@@ -1,4 +1,4 @@
-"""Write the page of `make bench`: the figures of each engine and workload, and ratios within rounds."""
+"""Write the tables of `make bench`: the figures of each engine and workload."""
 
 from __future__ import annotations
 
@@ -11,9 +11,11 @@ from .peers import Engine, Peer
 from .placement_timing import table
 from .workloads import Contests, Figures
 
-FAIR = 0.5
-"""A library whose fairness index (Jain's) is below this does not count as fair, even if it claims to be."""
-MORE_IS_BETTER = ("hand-overs/s", "acquisitions/s", "Jain")
+COLUMNS = (
+    "max ms", "Jain", "commands/hand-over", "CPU µs/hand-over", "server CPU µs/hand-over", "in commands µs/hand-over",
+    "acquisitions/s",
+)  # fmt: skip
+"""The figures that a contest's table has after the hand-overs per second."""
 
 
 class Found(NamedTuple):
@@ -61,81 +63,40 @@ def brief(value: float) -> str:
     return f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 
 
-def best(figures: dict[str, list[float]], names: Sequence[str], *, more: bool = False) -> str:
-    """Return the name of the lock with the best median."""
-    return (max if more else min)(names, key=lambda name: statistics.median(figures[name]))
-
-
 def section(found: Found) -> str:
     """Return the part of the results page about one kind of server."""
     parts = [f"## {found.engine.title}\n", f"{found.version}.\n", *_pairs(found)]
     for (processes, inside_s), rows in found.contests.items():
-        parts += _contest(found, f"### One key, {processes} processes, {inside_s * 1e3:.0f} ms inside\n", rows)
+        if rows:
+            parts += [f"### One key, {processes} processes, {inside_s * 1e3:.0f} ms inside\n", _contest(rows)]
     return "\n".join(parts)
 
 
 def _pairs(found: Found) -> list[str]:
     if not found.pairs:
         return []
-    rival = best_rival(found)
+    floor = found.engine.floor
     kinds = list(dict.fromkeys(kind for row in found.server.values() for kind in row))
-    head = ["", "µs", f"× {found.engine.floor}", *([f"× {rival}"] if rival else []), "round trips", *kinds]
+    has_trips = any(found.trips.values())
     rows = [
         [
             name,
-            spread(times),
-            ratio(times, found.pairs[found.engine.floor]),
-            *([ratio(times, found.pairs[rival])] if rival else []),
-            "–" if (trips := found.trips[name]) is None else f"{trips:.1f}",
-            *(spread(row[kind]) if kind in (row := found.server.get(name, {})) else "–" for kind in kinds),
+            brief(statistics.median(times)),
+            brief(ratio(times, found.pairs[floor]).median),
+            *([f"{found.trips[name]:.1f}"] if has_trips else []),
+            *(_median(found.server.get(name, {}), kind) for kind in kinds),
         ]
         for name, times in found.pairs.items()
     ]
-    note = f"*{found.engine.floor}*: {found.engine.floor_note}.\n"
-    return ["### A free lock: acquire + release\n", note, table(head, rows)]
+    head = ["", "µs", f"× {floor}", *(["round trips"] if has_trips else []), *kinds]
+    return ["### A free lock: acquire + release\n", f"*{floor}*: {found.engine.floor_note}.\n", table(head, rows)]
 
 
-def best_rival(found: Found, *apis: str) -> str:
-    """Return the other library that acquires and releases a lock fastest, with any API or with those given."""
-    rivals = [peer for peer in found.peers if peer.name in found.pairs and peer.rival]
-    names = [peer.name for peer in rivals if not apis or peer.api in apis]
-    return best(found.pairs, names) if names else ""
+def _contest(rows: dict[str, Figures]) -> str:
+    figures = [figure for figure in COLUMNS if any(figure in row for row in rows.values())]
+    cells = [[name, spread(row["hand-overs/s"]), *(_median(row, one) for one in figures)] for name, row in rows.items()]
+    return table(["", "hand-overs/s", *figures], cells)
 
 
-def best_fair(found: Found, rows: dict[str, Figures], figure: str) -> str:
-    """Return the other library that is best in one measurement.
-
-    Only fair locks count, or all locks if none is fair.
-    """
-    rivals = [peer for peer in found.peers if peer.rival and figure in rows.get(peer.name, ())]
-    rivals = [peer for peer in rivals if peer.fair and statistics.median(rows[peer.name]["Jain"]) >= FAIR] or rivals
-    figures = {peer.name: rows[peer.name][figure] for peer in rivals}
-    return best(figures, [peer.name for peer in rivals], more=figure in MORE_IS_BETTER) if rivals else ""
-
-
-def _contest(found: Found, title: str, rows: dict[str, Figures]) -> list[str]:
-    figures = list(dict.fromkeys(figure for row in rows.values() for figure in row))
-    figures.sort(key=COLUMNS.index)
-    cells = [[name, *(spread(row[f]) if f in row else "–" for f in figures)] for name, row in rows.items()]
-    fair = any(peer.fair for peer in found.peers if peer.rival)
-    compared = [figure for figure in figures if figure in (COMPARED if fair else COMPARED_TO_UNFAIR)]
-    rivals = {figure: rival for figure in compared if (rival := best_fair(found, rows, figure))}
-    ratios: list[list[object]] = [["*the best*", *(f"*{rival}*" for rival in rivals.values())]]
-    ratios += [
-        [name, *(ratio(row[f], rows[rival][f]) if f in row else "–" for f, rival in rivals.items())]
-        for name, row in rows.items()
-    ]
-    note = f"Ratios to the {'fair ' if fair else ''}peer that is best in each figure:\n"
-    return [title, table(["", *figures], cells), *([note, table(["", *rivals], ratios)] if rivals else [])]
-
-
-COLUMNS = (
-    "hand-overs/s", "p50 ms", "p99 ms", "max ms", "Jain", "commands/acquisition", "commands/hand-over",
-    "CPU µs/acquisition", "CPU µs/hand-over", "server CPU µs/hand-over", "in commands µs/hand-over", "acquisitions/s",
-)  # fmt: skip
-COMPARED = frozenset(COLUMNS) - {"Jain", "acquisitions/s"}
-COMPARED_TO_UNFAIR = {"hand-overs/s", "max ms", "commands/hand-over", "CPU µs/hand-over", "server CPU µs/hand-over"}
-"""Figures to compare if no other library is fair.
-
-Acquisitions are left out, since nearly all of them are then by one process that takes the lock from itself.
-"""
+def _median(row: Figures, figure: str) -> str:
+    return brief(statistics.median(row[figure])) if figure in row else "–"

@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import statistics
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from .kubernetes import KILLED, LEAVES, Elections
 from .placement_timing import table
-from .report import Found, Spread, best, best_fair, best_rival, ratio, spread
-from .workloads import Figures
+from .report import Found, Spread, ratio, spread
+from .server_cost.costs import IN_SCRIPTS, LIMIT, RENEWAL, Costs
+from .workloads import MANY, Figures
 
-MANY = 32
 QUEUES = "python-redis-lock"
+REDIS_PY, REDIS_ASYNCIO = "redis-py, 0.1 s", "redis.asyncio, 0.1 s"
 ADVISORY = "PostgreSQL advisory lock"
 BATCHED = "holdfast, sticky, 5 ms"
+HANDOVERS = "hand-overs/s"
+
+Values = Sequence[float] | None
+"""One number for each round, or None if nothing was measured."""
 
 
 class Target(NamedTuple):
@@ -21,88 +27,149 @@ class Target(NamedTuple):
 
     what: str
     aim: str
-    reached: Spread
+    reached: Spread | None
     holds: bool
 
-
-def _at_most(what: str, limit: float, unit: str, reached: Spread) -> Target:
-    return Target(what, f"≤ {limit:g}{unit}", reached, reached.median <= limit)
-
-
-def _at_least(what: str, limit: float, unit: str, reached: Spread) -> Target:
-    return Target(what, f"≥ {limit:g}{unit}", reached, reached.median >= limit)
+    def cells(self) -> list[object]:
+        """Return this aim as a row of the table."""
+        if self.reached is None:
+            return [self.what, self.aim, "–", "**not measured**"]
+        return [self.what, self.aim, self.reached, "holds" if self.holds else "**falls short**"]
 
 
-def targets(found: Found) -> str:
-    """Return a table with the aims for one kind of server, or an empty string if there are none."""
-    rows = [*_sticky_pairs(found)]
-    if found.engine.name == "redis":
-        rows = [*_redis_pairs(found), *rows, *_redis_contests(found), *_batched(found)]
-    if found.engine.name == "kubernetes" and found.pairs:
-        reached = ratio(found.pairs["holdfast"], found.pairs["floor"])
-        rows.append(_at_most("a free lock, acquire + release", 1.3, " × floor", reached))
-    cells = [[one.what, one.aim, one.reached, "holds" if one.holds else "**falls short**"] for one in rows]
-    return table(["", "aim", "reached", ""], cells, words=4) if cells else ""
+def _at_most(what: str, limit: float, unit: str, reached: Spread | None) -> Target:
+    return Target(what, f"≤ {limit:g}{unit}", reached, reached is not None and reached.median <= limit)
 
 
-def _redis_pairs(found: Found) -> Iterator[Target]:
-    if found.pairs:
-        for name, peer, limit in (
-            ("holdfast", "the same by hand", 2),
-            ("holdfast", "redis-py, 0.1 s", 0.5),
-            ("holdfast.aio", "redis.asyncio, 0.1 s", 0.5),
-        ):
-            if peer in found.pairs:
-                reached = ratio(found.pairs[name], found.pairs[peer])
-                yield _at_most(f"a free lock, acquire + release, {name}", limit, f" × {peer}", reached)
-        mine, theirs = (found.server.get(name, {}).get("in commands µs") for name in ("holdfast", "redis-py, 0.1 s"))
-        if mine and theirs:
-            yield _at_most("a free lock: Redis's own time", 2, " × redis-py", ratio(mine, theirs))
+def _at_least(what: str, limit: float, unit: str, reached: Spread | None) -> Target:
+    return Target(what, f"≥ {limit:g}{unit}", reached, reached is not None and reached.median >= limit)
 
 
-def _sticky_pairs(found: Found) -> Iterator[Target]:
-    for name, limit, api in (("holdfast, sticky", 3, "threads"), ("holdfast.aio, sticky", 15, "asyncio")):
-        rival = best_rival(found, api)
-        if name in found.pairs:
-            mine = found.pairs[name]
-            yield _at_most(f"taking a kept lease again, {name}", limit, " µs", spread(mine))
-            if rival and found.engine.name == "redis":
-                yield _at_least(f"the same, beside {rival}", 50, " × faster", ratio(found.pairs[rival], mine))
+def _ratio(values: Values, base: Values) -> Spread | None:
+    return ratio(values, base) if values and base else None
 
 
-def _redis_contests(found: Found) -> Iterator[Target]:
-    for (processes, inside_s), rows in found.contests.items():
-        if processes != MANY:
-            continue
-        mine = rows["holdfast"]
-        where = f"{processes} processes, {inside_s * 1e3:.0f} ms inside"
-
-        def beside(peer: str, figure: str, mine: Figures = mine, rows: dict[str, Figures] = rows) -> Spread:
-            return ratio(mine[figure], rows[peer][figure])
-
-        for peer, limit in ((QUEUES, 1.3), (ADVISORY, 1)):
-            if peer in rows:
-                yield _at_least(f"{where}: hand-overs", limit, f" × {peer}", beside(peer, "hand-overs/s"))
-        for figure, limit in (("p99 ms", 0.4), ("CPU µs/hand-over", 0.8)):
-            for peer in dict.fromkeys((best_fair(found, rows, figure), QUEUES)):
-                if peer in rows:
-                    yield _at_most(f"{where}: {figure}", limit, f" × {peer}", beside(peer, figure))
-        if QUEUES in rows and (own := "in commands µs/hand-over") in rows[QUEUES]:
-            yield _at_most(f"{where}: Redis's own time per hand-over", 1, f" × {QUEUES}", beside(QUEUES, own))
-        yield _at_least(f"{where}: Jain", 0.99, "", spread(mine["Jain"]))
-        # A lock that begins to be wanted by others costs one more command, once.
-        yield _at_most(f"{where}: commands per acquisition", 2.05, "", spread(mine["commands/acquisition"]))
+def _spread(values: Values) -> Spread | None:
+    return spread(values) if values else None
 
 
-def _batched(found: Found) -> Iterator[Target]:
-    rows = found.contests.get((MANY, 0.0), {})
-    if BATCHED in rows:
-        mine, figure = rows[BATCHED], "acquisitions/s"
-        rivals = [peer.name for peer in found.peers if not peer.ours and peer.name in rows]
-        rival = best({name: rows[name][figure] for name in rivals}, rivals, more=True)
-        where = f"{BATCHED}, {MANY} processes, 0 ms inside"
-        yield _at_least(f"{where}: {figure}", 10, f" × {rival}", ratio(mine[figure], rows[rival][figure]))
-        most = max(mine["max ms"])
-        yield _at_most(
-            f"{where}: longest wait", MANY * 5 + 200, " ms", Spread(most, statistics.median(mine["max ms"]), most)
-        )
+def section(groups: Mapping[str, Iterable[Target]]) -> str:
+    """Return the part of the results page with a table for each group of aims, or nothing if there are no aims."""
+    rows = {title: [one.cells() for one in group] for title, group in groups.items()}
+    head = ["", "aim", "reached", ""]
+    parts = [f"### {title}\n\n{table(head, cells, words=4)}" for title, cells in rows.items() if cells]
+    return "\n".join(["## Targets\n", *parts]) if parts else ""
+
+
+def of_locks(found: Found) -> Iterator[Target]:
+    """Yield the aims for the locks on one kind of server."""
+    if found.engine.name in _OF_ENGINE:
+        yield from _OF_ENGINE[found.engine.name](found)
+
+
+def of_elections(found: Elections) -> Iterator[Target]:
+    """Yield the aims for the time in which a Kubernetes cluster has no leader."""
+    killed = [found.get((name, KILLED)) for name in ("holdfast", "client-go")]
+    medians = [[statistics.median(one)] if one else None for one in killed]
+    yield _at_most("the next leader after a kill", 1, " × client-go", _ratio(*medians))
+    leaves_ms = [1e3 * one for one in found.get(("holdfast", LEAVES), ())]
+    yield _at_most("the next leader after one has left", 100, " ms", _spread(leaves_ms))
+
+
+def of_renewal(costs: Costs) -> Target:
+    """Return the aim for the time in which Redis renews a lease."""
+    by_hand, ours = costs[RENEWAL][IN_SCRIPTS]
+    return _at_most("a renewal: time in commands", 2, " × a `PEXPIRE` script", _ratio(ours, by_hand))
+
+
+def of_server(title: str, costs: Costs) -> Target:
+    """Return the aim for what operations cost one kind of server, judged by the operation with the highest ratio."""
+    ratios = {
+        f"{title}: {operation}, {kind}": ratio(ours, by_hand)
+        for operation, kinds in costs.items()
+        for kind, (by_hand, ours) in kinds.items()
+        if kind != IN_SCRIPTS and statistics.median(by_hand) >= 1
+    }
+    what = max(ratios, key=lambda what: ratios[what].median)
+    return _at_most(what, LIMIT, " × by hand", ratios[what])
+
+
+def _free_lock(found: Found, limit: float, peer: str, name: str = "holdfast") -> Target:
+    reached = _ratio(found.pairs.get(name), found.pairs.get(peer))
+    return _at_most(f"a free lock, {name}", limit, f" × {peer}", reached)
+
+
+def _column(found: Found, inside_s: float, figure: str) -> Figures:
+    """Return one figure of the contest among `MANY` processes, for each lock."""
+    return {name: row[figure] for name, row in found.contests.get((MANY, inside_s), {}).items() if figure in row}
+
+
+def _beside(found: Found, inside_s: float, figure: str, peer: str) -> Spread | None:
+    column = _column(found, inside_s, figure)
+    return _ratio(column.get("holdfast"), column.get(peer))
+
+
+def _highest(figures: Figures, names: Iterable[str]) -> str:
+    """Return which of these locks has the highest median."""
+    measured = [name for name in names if name in figures]
+    return max(measured, key=lambda name: statistics.median(figures[name]), default="the best other lock")
+
+
+def _where(inside_s: float) -> str:
+    return f"{MANY} processes, {inside_s * 1e3:.0f} ms inside"
+
+
+def _redis(found: Found) -> Iterator[Target]:
+    mine, theirs = (found.server.get(name, {}).get("in commands µs") for name in ("holdfast", REDIS_PY))
+    yield _at_most("a free lock: time in commands", 2, f" × {REDIS_PY}", _ratio(mine, theirs))
+    yield _free_lock(found, 2, "the same by hand")
+    yield _free_lock(found, 0.5, REDIS_PY)
+    yield _free_lock(found, 0.5, REDIS_ASYNCIO, "holdfast.aio")
+    for name, limit, peer in (("holdfast, sticky", 3, REDIS_PY), ("holdfast.aio, sticky", 15, REDIS_ASYNCIO)):
+        kept = found.pairs.get(name)
+        yield _at_most(f"a kept lease, {name}", limit, " µs", _spread(kept))
+        yield _at_least(f"the same, beside {peer}", 50, " × faster", _ratio(found.pairs.get(peer), kept))
+    for inside_s in (0.0, 0.001):
+        yield from _redis_contest(found, inside_s)
+    turns = _column(found, 0.0, "acquisitions/s")
+    rival = _highest(turns, (peer.name for peer in found.peers if not peer.ours))
+    yield _at_least(f"{BATCHED}: acquisitions", 10, f" × {rival}", _ratio(turns.get(BATCHED), turns.get(rival)))
+    longest = _column(found, 0.0, "max ms").get(BATCHED)
+    yield _at_most(f"{BATCHED}: longest wait", MANY * 5 + 200, " ms", _spread(longest and [max(longest)]))
+
+
+def _redis_contest(found: Found, inside_s: float) -> Iterator[Target]:
+    where = _where(inside_s)
+    for peer, limit in ((ADVISORY, 1), (QUEUES, 1.3)):
+        yield _at_least(f"{where}: hand-overs", limit, f" × {peer}", _beside(found, inside_s, HANDOVERS, peer))
+    for figure, limit in (("in commands µs/hand-over", 1), ("CPU µs/hand-over", 0.8), ("p99 ms", 0.4)):
+        yield _at_most(f"the same: {figure}", limit, f" × {QUEUES}", _beside(found, inside_s, figure, QUEUES))
+    yield _at_least("the same: Jain", 0.99, "", _spread(_column(found, inside_s, "Jain").get("holdfast")))
+    # A lock that begins to be wanted by others costs one more command, once.
+    commands = _column(found, inside_s, "commands/acquisition").get("holdfast")
+    yield _at_most("the same: commands/acquisition", 2.05, "", _spread(commands))
+
+
+def _postgres(found: Found) -> Iterator[Target]:
+    for inside_s, limit in ((0.0, 2), (0.001, 1.2)):
+        column = _column(found, inside_s, HANDOVERS)
+        slower = _ratio(column.get("advisory lock"), column.get("holdfast"))
+        yield _at_most(f"{_where(inside_s)}: time of a hand-over", limit, " × advisory lock", slower)
+
+
+def _mysql(found: Found) -> Iterator[Target]:
+    yield _free_lock(found, 2, "GET_LOCK")
+    rival = _highest(
+        _column(found, 0.0, HANDOVERS), (peer.name for peer in found.peers if peer.rival and not peer.fair)
+    )
+    what = f"{_where(0.0)}: hand-overs, beside the best lock that polls"
+    yield _at_least(what, 2, f" × {rival}", _beside(found, 0.0, HANDOVERS, rival))
+
+
+_OF_ENGINE: Mapping[str, Callable[[Found], Iterable[Target]]] = {
+    "redis": _redis,
+    "postgres": _postgres,
+    "mysql": _mysql,
+    "mysql_disk": lambda found: [_free_lock(found, 2, "GET_LOCK")],
+    "kubernetes": lambda found: [_free_lock(found, 1.3, "floor")],
+}

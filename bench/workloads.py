@@ -25,6 +25,9 @@ from .peers import NOT_HERE, Engine, Peer, engine
 from .peers.java import WARM_UP, WARM_UP_S, JavaTeam
 from .relay import Relay
 
+MANY = 32
+"""The number of processes for which there are aims."""
+
 
 class Effort(NamedTuple):
     """How long the measurements take, and how often they are repeated."""
@@ -38,17 +41,20 @@ class Effort(NamedTuple):
     """The length of one contest."""
     counting_s: float = 0.4
     """The length of a contest in which commands are counted, on engines where counting disturbs the measurement."""
-    sizes: tuple[int, ...] = (8, 32)
-    """The numbers of processes."""
-    insides_s: tuple[float, ...] = (0.0, 0.001)
+    contests: tuple[tuple[int, float], ...] = ((8, 0.001), (MANY, 0.0))
+    """For each contest, the number of processes and the seconds for which they hold the lock."""
+    queue_contests: tuple[tuple[int, float], ...] = ((MANY, 0.001),)
+    """More contests, for the fair locks on engines that compare queues."""
+    kills: int = 5
+    """How often a leader is ended."""
 
 
 SLICES = 10
 """A round's pairs are measured in this number of parts, between which the libraries take turns."""
-SLICE_S = 0.001
+SLICE_S = 0.004
 """The shortest length of a part. The first pairs of each part are slower, since the caches are full of other data."""
 
-QUICK = Effort(pair_rounds=5, pairs=30, rounds=1, seconds=0.5, counting_s=0.2, sizes=(32,))
+QUICK = Effort(pair_rounds=5, pairs=30, rounds=1, seconds=0.5, counting_s=0.2, kills=1)
 
 Say = Callable[[str], object]
 Urls = Mapping[str, str]
@@ -79,13 +85,14 @@ def available(of: Engine, urls: Urls, leave_out: Say) -> list[Peer]:
 # -- a free lock
 
 
-def pairs(of: Engine, url: str, peers: list[Peer], effort: Effort, server: dict[str, Figures] | None = None) -> Figures:
+def pairs(of: Engine, url: str, peers: list[Peer], effort: Effort) -> tuple[Figures, dict[str, Figures]]:
     """Return how many microseconds each library takes to acquire and release a lock, as the median of each round.
 
-    If ``server`` is given, add to it for each library how many microseconds of the server's time that costs.
+    The second result has for each library how many microseconds of the server's time that costs, by kind.
     """
     found: Figures = {peer.name: [] for peer in peers}
-    sent = {peer.name: commands(of, url, peer) for peer in peers} if server is not None else {}
+    sent = {peer.name: commands(of, url, peer) for peer in peers}
+    server: dict[str, Figures] = {peer.name: {} for peer in peers}
     with contextlib.ExitStack() as stack:
         timers = {peer.name: stack.enter_context(_timer(peer, url)) for peer in peers}
         least = effort.pairs // SLICES
@@ -95,20 +102,16 @@ def pairs(of: Engine, url: str, peers: list[Peer], effort: Effort, server: dict[
             spent = defaultdict[str, list[dict[str, float]]](list)
             for _ in range(SLICES):  # so that changes of the system's load affect all libraries
                 for name, timer in timers.items():
-                    if server is None:
-                        times[name] += timer(counts[name])
-                        continue
-                    before = server_time.read(url, of.command_times)
+                    before = server_time.at_start(url, of.command_times)
                     times[name] += timer(counts[name])
-                    after = server_time.read(url, of.command_times)
+                    after = server_time.at_end(url, of.command_times)
                     spent[name].append(server_time.spent(before, after, sent[name], counts[name]))
             for name, some in times.items():
                 found[name].append(statistics.median(some) * 1e6)
             for name, slices in spent.items():
                 for kind in slices[0]:
-                    row = server.setdefault(name, {}) if server is not None else {}
-                    row.setdefault(kind, []).append(statistics.median(one[kind] for one in slices))
-    return found
+                    server[name].setdefault(kind, []).append(statistics.median(one[kind] for one in slices))
+    return found, server
 
 
 def commands(of: Engine, url: str, peer: Peer, count: int = 20) -> Counter[str]:
@@ -217,16 +220,13 @@ Contests = dict[tuple[int, float], dict[str, Figures]]
 
 def contests(of: Engine, urls: Urls, peers: list[Peer], effort: Effort, say: Say, leave_out: Say) -> Contests:
     """Let processes compete for each library's lock. A library that fails is left out of later rounds."""
-    found: Contests = {
-        (size, inside_s): defaultdict(lambda: defaultdict(list))
-        for size in effort.sizes
-        for inside_s in effort.insides_s
-    }
     if not peers:
         return {}
+    of_fair = (*effort.contests, *(effort.queue_contests if of.compares_queues else ()))
+    found: Contests = {one: defaultdict(lambda: defaultdict(list)) for one in of_fair}
     # For each library and contest, how many commands of each name it takes for a hand-over.
     sent = defaultdict[tuple[object, ...], Counter[str]](Counter)
-    with Teams(of, effort.sizes) as teams:
+    with Teams(of, tuple(sorted({size for size, _ in found}))) as teams:
         for number in range(effort.rounds):
             first = number % len(peers) if peers else 0
             # The order changes, since a library may profit from the one before it.
@@ -236,13 +236,13 @@ def contests(of: Engine, urls: Urls, peers: list[Peer], effort: Effort, say: Say
                 say(f"{of.title}, contests, round {number + 1} of {effort.rounds}: {peer.name}")
                 try:
                     for size, contest in teams.crews(peer, url):
-                        for inside_s in effort.insides_s:
+                        for inside_s in (s for n, s in (of_fair if peer.fair else effort.contests) if n == size):
                             known = sent[peer.name, size, inside_s]
                             taken = _measured(home, url, contest, effort, inside_s, known, counts=number == 0)
                             for figure, value in taken.items():
                                 found[size, inside_s][peer.name][figure].append(value)
                 except Exception as error:  # libraries raise errors of many kinds
-                    leave_out(f"{of.title}: {peer.name} failed among {size} processes: {error!r}")
+                    leave_out(f"{of.title}: {peer.name} failed in a contest: {error!r}")
                     peers = [other for other in peers if other is not peer]
                     teams.renew()
     return found
@@ -299,10 +299,10 @@ def _measured(
     With ``counts``, commands are counted in a separate run if necessary. ``sent`` keeps how many of each name were sent
     for a hand-over.
     """
-    before = server_time.read(url, of.command_times)
+    before = server_time.at_start(url, of.command_times)
     if of.counter is None or of.disturbs:
         found = contest(effort.seconds, inside_s)
-        after = server_time.read(url, of.command_times)
+        after = server_time.at_end(url, of.command_times)
         commands = counted = None
     if of.counter is not None and (counts or not of.disturbs):
         with of.counter(url) as end:
@@ -310,15 +310,12 @@ def _measured(
             commands = end()
         if not of.disturbs:
             found = counted
-            after = server_time.read(url, of.command_times)
-    turns = sum(map(len, found.waits))
+            after = server_time.at_end(url, of.command_times)
     figures = {
         "hand-overs/s": found.handovers_per_s,
-        "p50 ms": found.wait_s(0.5) * 1e3,
         "p99 ms": found.wait_s(0.99) * 1e3,
         "max ms": found.wait_s(1.0) * 1e3,
         "Jain": found.jain,
-        "CPU µs/acquisition": found.cpu_s / turns * 1e6,
         "CPU µs/hand-over": found.cpu_per_handover_s * 1e6,
         "acquisitions/s": found.acquisitions_per_s,
     }

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Redisson and Curator for the bench: `make bench` builds this where there are a JDK and Maven. -->
+<!-- Redisson, Curator and ShedLock for the bench: `make bench` builds this where there are a JDK and Maven. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>holdfast</groupId>
@@ -20,6 +20,16 @@
       <groupId>org.apache.curator</groupId>
       <artifactId>curator-recipes</artifactId>
       <version>5.9.0</version>
+    </dependency>
+    <dependency>
+      <groupId>net.javacrumbs.shedlock</groupId>
+      <artifactId>shedlock-provider-jdbc</artifactId>
+      <version>6.9.2</version>
+    </dependency>
+    <dependency>
+      <groupId>org.mariadb.jdbc</groupId>
+      <artifactId>mariadb-java-client</artifactId>
+      <version>3.5.6</version>
     </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>

@@ -17,9 +17,20 @@ from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 from ..common import serving
-from ..server_time import CommandTimes
+from ..server_time import PROCESSES, CommandTimes, processes_of
 
-ENGINES = ("redis", "quorum", "zookeeper", "etcd", "postgres", "postgres_disk", "kubernetes", "file")
+ENGINES = (
+    "redis",
+    "quorum",
+    "zookeeper",
+    "etcd",
+    "postgres",
+    "postgres_disk",
+    "mysql",
+    "mysql_disk",
+    "kubernetes",
+    "file",
+)
 """Each name is a module of this package whose ``ENGINE`` is an `Engine`."""
 
 
@@ -92,6 +103,8 @@ class Engine(NamedTuple):
     """Whether counting slows down the server, so that it needs a separate run."""
     command_times: Callable[[str], CommandTimes] | None = None
     """Returns how often the server has executed each command, and how long that took."""
+    compares_queues: bool = False
+    """Whether the fair locks also compete among many processes that hold the lock for a millisecond."""
 
     def peer(self, name: str) -> Peer:
         return next(peer for peer in self.peers if peer.name == name)
@@ -108,6 +121,7 @@ def engine(name: str) -> Engine:
 def served(kind: Callable[[Path], Any]) -> Iterator[str]:
     """Start a server of this kind, and yield its URL."""
     with serving(kind) as server:
+        PROCESSES[server.url] = processes_of(server)
         yield server.url
 
 
@@ -196,10 +210,13 @@ def _sticky(make: Callable[..., Any], **options: Any) -> Callable[[str], Any]:
 HOLDFAST = (
     Peer("holdfast", _threads, fair=True),
     Peer("holdfast.aio", _asyncio, "asyncio", fair=True),
+)
+STICKY = (
     Peer("holdfast, sticky", _sticky(_threads), use="pair"),
     Peer("holdfast.aio, sticky", _sticky(_asyncio), "asyncio", use="pair"),
     Peer("holdfast, sticky, 5 ms", _sticky(_threads, batch_s=0.005), use="contended"),
 )
+"""Locks that their process keeps. They send next to no requests, so they are measured on one engine only."""
 
 
 @contextlib.contextmanager

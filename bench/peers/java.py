@@ -1,4 +1,4 @@
-"""Redisson and Curator: build bench/java with Maven if its sources have changed, and run its processes."""
+"""Redisson, Curator and ShedLock: build bench/java with Maven if its sources have changed, and run its processes."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import contextlib
 import functools
 import json
 import mmap
+import re
 import shutil
 import subprocess
 import tempfile
@@ -36,7 +37,7 @@ JVMS = 4
 
 32 would take minutes to warm up, and Java services usually have many threads and one client.
 """
-PATIENCE_S = 60.0
+PATIENCE_S = 40.0
 """How long an answer may take. If Redisson's fair lock loses a wake-up, that costs 5 s for each waiter."""
 MOST = 1000
 """The largest number of threads in one process. It separates the ranges of their numbers."""
@@ -61,8 +62,8 @@ def _built() -> str:
         maven = ["mvn", "--quiet", "--batch-mode", f"--file={POM}", *goals]
         done = subprocess.run(maven, capture_output=True, text=True, check=False)
         if done.returncode:
-            errors = [line for line in done.stdout.splitlines() if line.startswith("[ERROR] ")]
-            raise Missing(f"Maven: {errors[0][8:200] if errors else 'failed'}")
+            errors = re.findall(r"\[ERROR\] (.+)", done.stdout)
+            raise Missing(f"Maven: {errors[0][:200] if errors else 'failed'}")
         CLASSPATH.touch()
     return f"{BUILT / 'classes'}:{CLASSPATH.read_text().strip()}"
 

@@ -111,4 +111,5 @@ ENGINE = Engine(
     _version,
     _statements,
     disturbs=True,
+    compares_queues=True,
 )

@@ -10,6 +10,7 @@ from typing import Any
 
 from holdfast.lab.servers.quorum import QuorumServers
 
+from ..server_time import PROCESSES, processes_of
 from . import HOLDFAST, CallPair, Engine, OneUseLock, Peer
 from .redis import connected, info, request
 
@@ -17,6 +18,7 @@ from .redis import connected, info, request
 @contextlib.contextmanager
 def _serve() -> Iterator[str]:
     with tempfile.TemporaryDirectory() as folder, QuorumServers(Path(folder)) as servers:
+        PROCESSES[servers.url] = processes_of(*servers.all())
         yield servers.url
 
 

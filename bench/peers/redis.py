@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 from holdfast.lab.servers.redis import RedisServer
 
 from ..server_time import CommandTimes
-from . import HOLDFAST, CallPair, Engine, OneUseLock, Peer, java, served, tooz
+from . import HOLDFAST, STICKY, CallPair, Engine, OneUseLock, Peer, java, served, tooz
 from .postgres import advisory
 
 RELEASE = "if redis.call('get',KEYS[1])==ARGV[1] then return redis.call('del',KEYS[1]) end return 0"
@@ -155,6 +155,7 @@ ENGINE = Engine(
         Peer("floor", _lock(_floor), use="pair", baseline=True),
         Peer("the same by hand", _by_hand, use="pair", baseline=True),
         *HOLDFAST,
+        *STICKY,
         Peer("redis-py, 0.1 s", _lock(_redis_py, 0.1)),
         Peer("redis-py, 1 ms", _lock(_redis_py, 0.001), use="contended"),
         Peer("redis.asyncio, 0.1 s", _redis_asyncio, "asyncio"),
@@ -173,4 +174,5 @@ ENGINE = Engine(
     monitored,
     disturbs=True,
     command_times=command_times,
+    compares_queues=True,
 )

@@ -19,6 +19,7 @@ from holdfast.engines.etcd.requests import KeyRange, absent, changed_at, delete,
 from holdfast.engines.etcd.target import target_at
 
 TTL_S = 60
+"""The length of a lease, in both ways."""
 KEPT = "kept"
 """The name of a lock that client 0 holds all the time, and renews."""
 

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import re
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import NamedTuple
@@ -21,6 +20,8 @@ from holdfast.lab.servers.zookeeper import ZooKeeperServer
 
 from ..common import serving
 from ..peers.postgres import executing
+from ..peers.redis import command_times
+from ..server_time import cpu_s, processes_of
 from .by_hand import ByHand, OnEtcd, OnPostgres, OnRedis, OnSqlite, OnZooKeeper
 
 
@@ -31,22 +32,13 @@ class Measured(NamedTuple):
     cpu_us: Callable[[], float]
     written: Callable[[], float]
     """Returns the bytes that were written to the log from which the server would recover."""
+    in_scripts_us: Callable[[], float] | None = None
+    """Returns the time that Redis has spent in scripts. That is all the time of a renewal or a put, in both ways."""
 
 
-def cpu_us(pids: Iterable[int]) -> float:
-    """Return the processor time of all threads of some processes, in microseconds."""
-    total = 0
-    for pid in pids:
-        with contextlib.suppress(OSError):
-            for thread in os.listdir(f"/proc/{pid}/task"):
-                with contextlib.suppress(OSError):
-                    total += int(Path(f"/proc/{pid}/task/{thread}/schedstat").read_text().split()[0])
-    return total / 1000
-
-
-def pids(server: ServerProcess) -> list[int]:
-    assert server.process is not None
-    return [server.process.pid]
+def cpu_us(server: ServerProcess) -> Callable[[], float]:
+    """Return a function that reads the processor time of a server, in microseconds."""
+    return lambda: 1e6 * cpu_s(processes_of(server))
 
 
 @contextlib.contextmanager
@@ -58,7 +50,10 @@ def _redis() -> Iterator[Measured]:
             assert found
             return float(found[1])
 
-        yield Measured(server.url, lambda: cpu_us(pids(server)), written)
+        def in_scripts_us() -> float:
+            return command_times(server.url).get("evalsha", (0, 0.0))[1]
+
+        yield Measured(server.url, cpu_us(server), written, in_scripts_us)
 
 
 @contextlib.contextmanager
@@ -73,7 +68,7 @@ def _postgres() -> Iterator[Measured]:
             return float(ask("SELECT pg_current_wal_insert_lsn() - '0/0'").fetchone()[0])
 
         ask("SELECT 1")
-        yield Measured(server.url, lambda: cpu_us(server.family()), written)
+        yield Measured(server.url, cpu_us(server), written)
 
 
 @contextlib.contextmanager
@@ -85,7 +80,7 @@ def _etcd() -> Iterator[Measured]:
                 found = re.search(r"^etcd_disk_wal_write_bytes_total (\S+)$", reply.read().decode(), re.MULTILINE)
             return float(found[1]) if found else 0.0
 
-        yield Measured(server.url, lambda: cpu_us(pids(server)), written)
+        yield Measured(server.url, cpu_us(server), written)
 
 
 @contextlib.contextmanager
@@ -99,7 +94,7 @@ def _zookeeper() -> Iterator[Measured]:
             logs = (server.folder / "version-2").glob("log.*")
             return float(sum(len(log.read_bytes().rstrip(b"\0")) for log in logs))
 
-        yield Measured(server.new_url(), lambda: cpu_us(pids(server)), written)
+        yield Measured(server.new_url(), cpu_us(server), written)
 
 
 @contextlib.contextmanager

@@ -6,14 +6,15 @@ import gc
 
 import pytest
 
+from bench import shipped, targets
 from bench.peers import ENGINES, Engine, engine
 from bench.report import Found, section
 from bench.workloads import Effort, available, contests, pairs, round_trips
 
 pytestmark = [pytest.mark.live]
 
-TINY = Effort(pair_rounds=1, pairs=10, rounds=1, seconds=0.2, counting_s=0.2, sizes=(3,), insides_s=(0.0,))
-FSYNC = {"postgres": "fsync = off", "postgres_disk": "fsync = on"}
+TINY = Effort(pair_rounds=1, pairs=10, rounds=1, seconds=0.2, counting_s=0.2, contests=((3, 0.0),), queue_contests=())
+FSYNC = {"postgres": "fsync = off", "postgres_disk": "fsync = on", "mysql": "commit = 0", "mysql_disk": "commit = 1"}
 
 
 def in_python(of: Engine, *names: str) -> Engine:
@@ -43,7 +44,7 @@ def test_what_is_measured_makes_a_page() -> None:
     with of.serve() as url:
         urls = {of.name: url}
         peers = available(of, urls, left_out.append)
-        free = pairs(of, url, peers, TINY)
+        free, server = pairs(of, url, peers, TINY)
         trips = {peer.name: round_trips(url, peer) for peer in peers}
         queued = [peer for peer in peers if peer.use != "pair"]
         contended = contests(of, urls, queued, TINY, print, left_out.append)
@@ -55,6 +56,23 @@ def test_what_is_measured_makes_a_page() -> None:
     rows = contended[3, 0.0]
     assert 2.0 <= rows["holdfast"]["commands/acquisition"][0] < 3.0  # and some to look at connections that rested
     assert rows["holdfast"]["hand-overs/s"][0] > 0
-    page = section(Found(of, of.name, peers, free, trips, contended))
+    page = section(Found(of, of.name, peers, free, trips, contended, server))
     assert "| holdfast.aio |" in page
-    assert "*redis-py, 0.1 s*" in page  # the peer that ratios are to
+    assert all(row["server CPU µs"][0] > 0 and row["in commands µs"][0] > 0 for row in server.values())
+    free_locks, contest = shipped.tables(page)
+    assert list(free_locks["rows"]) == list(free)
+    assert {"hand-overs/s", "max ms"} <= set(contest["columns"])  # which `holdfast choose` shows
+
+
+def test_an_aim_holds_or_falls_short_or_says_that_it_was_not_measured() -> None:
+    of = engine("mysql")
+    rows = {"holdfast": [300.0], "GET_LOCK": [900.0], "a row, 1 ms": [100.0], "tooz": [10.0]}
+    contended = {(32, 0.0): {name: {"hand-overs/s": values} for name, values in rows.items()}}
+    found = Found(of, "", list(of.peers), {"holdfast": [300.0], "GET_LOCK": [100.0]}, {}, contended)
+    assert [[str(cell) for cell in one.cells()[1:]] for one in targets.of_locks(found)] == [
+        ["≤ 2 × GET_LOCK", "3.00", "**falls short**"],
+        ["≥ 2 × a row, 1 ms", "3.00", "holds"],
+    ]
+    for name in ENGINES:
+        nothing = Found(engine(name), "", [], {}, {}, {})
+        assert {one.cells()[-1] for one in targets.of_locks(nothing)} <= {"**not measured**"}

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
-import re
-
 import pytest
 
-from bench.server_cost.__main__ import OPERATION, table
+from bench.__main__ import SERVERS_PAGE
+from bench.server_cost.costs import BYTES, OPERATION, TIME, measure
+from bench.server_cost.page import details, updated
 from bench.server_cost.servers import KINDS
+from bench.targets import of_server
 
 pytestmark = pytest.mark.live
 
 
 @pytest.mark.parametrize("name", KINDS)
 def test_each_operation_has_its_costs(name: str) -> None:
-    rows = [line.split(" | ") for line in table(name, rounds=1, count=5).splitlines() if line.startswith("| a ")]
-    assert [row[0].removeprefix("| ") for row in rows] == list(OPERATION)
-    for row in rows:
-        assert re.fullmatch(r"\d+", row[2]), row  # the time that holdfast's operation took
-    assert int(rows[0][5]) > 0  # a free lock is written to the log
+    costs = measure(name, rounds=1, count=5)
+    assert all(costs[operation][TIME].ours[0] > 0 for operation in OPERATION)
+    assert next(iter(costs.values()))[BYTES].ours[0] > 0  # a free lock is written to the log
+    assert of_server(name, costs).reached is not None
+    assert all(f"\n| {operation} | " in details(costs) for operation in OPERATION)
+    page = updated(SERVERS_PAGE.read_text(), {"the only server": costs})
+    assert page.count("\n|") == 2 + len(OPERATION)
+    assert "| time, bytes | the only server |" in page
+    assert "trust ratios" in page.partition("Measured on: ")[2]

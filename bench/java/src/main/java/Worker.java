@@ -7,16 +7,24 @@ import java.net.URI;
 import java.nio.ByteOrder;
 import java.nio.MappedByteBuffer;
 import java.nio.channels.FileChannel;
+import java.time.Duration;
+import java.time.Instant;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Optional;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.locks.LockSupport;
+import net.javacrumbs.shedlock.core.LockConfiguration;
+import net.javacrumbs.shedlock.core.LockProvider;
+import net.javacrumbs.shedlock.core.SimpleLock;
+import net.javacrumbs.shedlock.provider.jdbc.JdbcLockProvider;
 import org.apache.curator.framework.CuratorFramework;
 import org.apache.curator.framework.CuratorFrameworkFactory;
 import org.apache.curator.framework.recipes.locks.InterProcessMutex;
 import org.apache.curator.retry.ExponentialBackoffRetry;
+import org.mariadb.jdbc.MariaDbPoolDataSource;
 import org.redisson.Redisson;
 import org.redisson.api.RLock;
 import org.redisson.api.RedissonClient;
@@ -37,6 +45,7 @@ public final class Worker {
     }
 
     private static final int LAST = 0, HAND_OVERS = 8, STOP = 16;
+    private static final long POLL_MS = 10;
 
     public static void main(String[] arguments) throws Exception {
         Lock lock = open(arguments[0], URI.create(arguments[1]));
@@ -62,6 +71,9 @@ public final class Worker {
 
     private static Lock open(String kind, URI where) throws Exception {
         String address = where.getHost() + ":" + where.getPort();
+        if (kind.equals("ShedLock")) {
+            return shedLock("jdbc:mariadb://" + address + where.getPath() + "?user=" + where.getUserInfo());
+        }
         if (kind.equals("InterProcessMutex")) {
             CuratorFramework client = CuratorFrameworkFactory.newClient(address, new ExponentialBackoffRetry(100, 3));
             client.start();
@@ -78,6 +90,26 @@ public final class Worker {
         return new Lock() {
             public void acquire() { lock.lock(); }
             public void release() { lock.unlock(); }
+        };
+    }
+
+    /** Returns a lock of ShedLock. It cannot wait, so it is tried again every POLL_MS. */
+    private static Lock shedLock(String url) throws Exception {
+        LockProvider provider = new JdbcLockProvider(new MariaDbPoolDataSource(url));
+        ThreadLocal<SimpleLock> held = new ThreadLocal<>();
+        return new Lock() {
+            public void acquire() throws Exception {
+                while (true) {
+                    Optional<SimpleLock> taken = provider.lock(
+                        new LockConfiguration(Instant.now(), "bench", Duration.ofSeconds(15), Duration.ZERO));
+                    if (taken.isPresent()) {
+                        held.set(taken.get());
+                        return;
+                    }
+                    Thread.sleep(POLL_MS);
+                }
+            }
+            public void release() { held.get().unlock(); }
         };
     }
 
