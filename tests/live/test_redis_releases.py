@@ -155,6 +155,25 @@ def test_the_first_release_is_remembered_when_the_server_loses_its_traces(
     takes_turns(server, connect(server.url), old, "x")
 
 
+@pytest.mark.parametrize("used", [False, True], ids=["a new lock", "a lock in the new layout"])
+def test_the_first_release_can_be_announced_before_it_has_left_a_trace(
+    server: LiveRedis, connect: Connect, older: Callable[[], Peer], monkeypatch: pytest.MonkeyPatch, used: bool
+) -> None:
+    unaware = connect(server.url)
+    unaware.lock("x" if used else "another").acquire().release()
+    monkeypatch.setenv("HOLDFAST_REDIS_LOCK_LAYOUT", "1")
+    if used:
+        server.client.hset("holdfast:{:lock:x}:h", "u", "1")  # as ten seconds later
+    connect(server.url).lock("x").acquire().release()
+    takes_turns(server, unaware, older(), "x")
+
+
+def test_an_unknown_layout_cannot_be_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOLDFAST_REDIS_LOCK_LAYOUT", "old")
+    with pytest.raises(Misuse, match="HOLDFAST_REDIS_LOCK_LAYOUT must be 1 or not set"):
+        RedisEngine("redis://127.0.0.1:1")
+
+
 def test_a_client_goes_over_to_the_new_layout_when_the_first_release_is_gone(
     server: LiveRedis, connect: Connect, older: Callable[[], Peer]
 ) -> None:

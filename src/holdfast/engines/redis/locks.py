@@ -6,12 +6,13 @@ then the link sends the request for that. Later requests begin with that layout,
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Sequence
 from functools import partial
 
 from ...clock import now
 from ...contract import Request
-from ...errors import Unavailable
+from ...errors import Misuse, Unavailable, shown
 from ...model import Claim, ClaimStatus, Snapshot, State, Turnstile
 from . import lock_scripts
 from .keys import RedisKeys, RedisLockKeys
@@ -24,8 +25,19 @@ _YES, _NO = bulk("1"), bulk("0")
 AS_OTHERS = lock_scripts.OTHER
 """The reply that a lock is stored as other turnstiles are."""
 
-MET_OLDER, MET_OLDER_AT_LOCK = bulk("1"), bulk("2")
+LAYOUT_VARIABLE = "HOLDFAST_REDIS_LOCK_LAYOUT"
+"""With the value 1, locks are stored as the first release does. That release would refuse an option in the URL."""
+
+MET_OLDER, MET_OLDER_AT_LOCK, EXPECTS_OLDER = bulk("1"), bulk("2"), bulk("3")
 """The last argument of `scripts.ENTER` while this client stores locks as the first release does."""
+
+
+def expects_older() -> bool:
+    """Return whether the user has asked for the layout of the first release. Raises `Misuse` for unknown layouts."""
+    layout = os.environ.get(LAYOUT_VARIABLE, "")
+    if layout not in ("", "1"):
+        raise Misuse(f"{LAYOUT_VARIABLE} must be 1 or not set, not {shown(layout)}")
+    return layout == "1"
 
 
 def with_argument(call: ScriptCall, argument: bytes) -> ScriptCall:
@@ -157,7 +169,8 @@ class LockRequests:
     ) -> None:
         self._keys = keys
         self.enter_other, self._leave_other, self._look_other = enter, leave, look
-        self.has_met_older = False
+        self._expects_older = expects_older()
+        self.has_met_older = self._expects_older
         """Whether requests begin with the layout of the first release."""
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
@@ -167,8 +180,9 @@ class LockRequests:
         if about != keys.last:
             keys.arguments, keys.last = _pack_arguments(*about), about
         call = EnterCall(self, keys, turnstile, claim, nowait)
-        if self.has_met_older:
-            return Request("enter", OlderCall(with_argument(call.other(), MET_OLDER_AT_LOCK), call), call.parse)
+        if self.has_met_older or self._expects_older:
+            older = with_argument(call.other(), EXPECTS_OLDER if self._expects_older else MET_OLDER_AT_LOCK)
+            return Request("enter", OlderCall(older, call), call.parse)
         return Request("enter", call, call.parse)
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:

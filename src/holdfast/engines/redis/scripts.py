@@ -266,7 +266,7 @@ end
 """
 
 # An eleventh argument says that the client has met the first release. It is 2 for an exclusive lock that has to go to
-# `lock_scripts` if it is free and the first release is gone.
+# `lock_scripts` if it is free and the first release is gone, and 3 if the user expects that release at any time.
 ENTER = Script(
     LAYOUT_LINE,
     _COMMON,
@@ -274,7 +274,10 @@ ENTER = Script(
     r"""
 local id, nowait, weight, ttl, capacity = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4]), tonumber(ARGV[5])
 local s, claim, layout = fetch(0, id)
-if layout then return 'L ' .. layout end
+if layout then
+  if ARGV[11] == '3' and layout == LAYOUT .. '.1' then next_token(KEYS[7], nil, 0, true) end
+  return 'L ' .. layout
+end
 if call('EXISTS', KEYS[6]) == 1 then return publish('5 0 0 -1') end
 local resizable = ARGV[10] == '1'
 if s and s.capacity ~= capacity and not resizable then return publish('C ' .. s.capacity) end
@@ -291,7 +294,7 @@ if nowait == '1' and not fits then
   return publish('3 0 0 -1')
 end
 local last = call('GET', s.t)
-local text, _, older = next_token(KEYS[7], last, 0, is_trace(last), ARGV[11])
+local text, _, older = next_token(KEYS[7], last, 0, ARGV[11] == '3' or is_trace(last), ARGV[11])
 if ARGV[11] == '2' and s.admitted + s.waiting == 0 and not older then return publish('L ' .. LAYOUT .. '.1') end
 local token = tonumber(text)
 s.last, s.longest = math.max(s.last, now + ttl), math.max(s.longest, ttl)
