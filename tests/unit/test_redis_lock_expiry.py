@@ -96,3 +96,20 @@ def test_the_same_claims_hold_and_wait(both: Both, seed: int) -> None:
                 assert found == expected
         in_order = [tokens[token] for token in sorted(tokens)]
         assert in_order == sorted(set(in_order))
+
+
+@pytest.mark.parametrize("waiters", [0, 1])
+def test_the_key_outlives_every_renewed_lease(both: Both, waiters: int) -> None:
+    lock, key = Turnstile("lock", "x", 1), "holdfast:{:lock:x}:h"
+    claims = [Claim(f"c{number}", 1, 100.0, "") for number in range(1 + waiters)]
+    both.wait(0.001)
+    for claim in claims:
+        both.ask("enter", lock, claim, False)
+    expires_ms = 170_000  # after the ttl, and a minute and ten seconds more
+    for _ in range(30):
+        both.wait(17.0)
+        # Redis expires keys by the real clock, so the test takes these seconds off.
+        both.server.command("PEXPIRE", key, f"{expires_ms - 17_000}")
+        assert both.ask("renew", [(lock, claims[0])])[1]["c0"].state is State.ADMITTED
+        expires_ms = int(both.server.command("PTTL", key).strip(b":\r\n"))
+        assert expires_ms > 100_000

@@ -39,7 +39,8 @@ _CONSTANTS = f"local LAYOUT, OTHER, TOMBSTONE_MS = '{LOCK_LAYOUT}', '{OTHER.deco
 _TIME = r"""
 local call = redis.call
 local time = call('TIME')
-local now = time[1] .. ('00000' .. time[2]):sub(-6)
+local now = time[1] .. time[2]
+if #now < 16 then now = time[1] .. ('00000' .. time[2]):sub(-6) end
 """
 
 _COMMON = r"""
@@ -326,16 +327,19 @@ RENEW_LOCKS = Script(
     _CONSTANTS,
     _TIME,
     r"""
-local replies, missing = {}, false
+local replies, missing, clock = {}, false, now + 0
 for i = 1, #KEYS do
   local key, ttl, changed = KEYS[i], ARGV[3 * i - 1], ARGV[3 * i]
   local field = 'l' .. ARGV[3 * i - 2]
   local text = call('HGET', key, field)
-  local since = text and text:sub(1, 16)
-  if text and text:sub(33, 32 + #changed) == changed and since <= now and now - since < ttl * 1000 then
-    if call('PTTL', key) < ttl + 60000 then call('PEXPIRE', key, math.ceil(ttl) + 70000) end
+  local age = text and clock - text:sub(1, 16)
+  if text and age >= 0 and age < ttl * 1000 and text:sub(33, 32 + #changed) == changed then
+    -- The key outlives a lease by a minute, so it is enough to extend it once in each period of 50 s.
+    if age > clock % 50000000 and call('PTTL', key) < ttl + 60000 then call('PEXPIRE', key, math.ceil(ttl) + 70000) end
     if redis.pcall('HSET', key, field, now .. text:sub(17)) == 0 then
-      replies[i] = '1 ' .. text:sub(17, 32) .. ' 0 -1'
+      local reply = '1 ' .. text:sub(17, 32) .. ' 0 -1'
+      if #KEYS == 1 then return reply end
+      replies[i] = reply
     end
   end
   missing = missing or not replies[i]

@@ -42,7 +42,7 @@ class Script:
     def __init__(self, *parts: str) -> None:
         lines = "\n".join(part.strip() for part in parts).split("\n")
         # Remove Lua comments, because sending them would only cost time.
-        source = "\n".join(line for line in lines if line[:2] != "--").encode()
+        source = "\n".join(line for line in lines if line.lstrip()[:2] != "--").encode()
         sha = hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
         self.by_sha = b"$7\r\nEVALSHA\r\n$40\r\n%b\r\n" % sha
         self.by_text = b"$4\r\nEVAL\r\n$%d\r\n%b\r\n" % (len(source), source)
