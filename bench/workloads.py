@@ -53,6 +53,8 @@ SLICES = 10
 """A round's pairs are measured in this number of parts, between which the libraries take turns."""
 SLICE_S = 0.004
 """The shortest length of a part. The first pairs of each part are slower, since the caches are full of other data."""
+FIRST_WAIT_S = 0.1
+"""The length of a contest that is not measured, in which every process has to wait."""
 
 QUICK = Effort(pair_rounds=5, pairs=30, rounds=1, seconds=0.5, counting_s=0.2, kills=1)
 
@@ -283,6 +285,8 @@ class Teams:
             return
         for size in self._sizes:
             with self._team.contenders(size, functools.partial(Contender, self._of.name, peer.name, url)) as crew:
+                if peer.fair:  # some of these open a connection when they wait for the first time
+                    crew.contest(FIRST_WAIT_S, 0.001)
                 yield size, crew.contest
 
     def _warm(self, peer: Peer, url: str) -> JavaTeam:

@@ -33,6 +33,9 @@ ENGINES = (
 )
 """Each name is a module of this package whose ``ENGINE`` is an `Engine`."""
 
+PATIENCE_S = 60.0
+"""How long holdfast waits for a server. So a stall shows as a long wait, as it does for the other libraries."""
+
 
 class Missing(Exception):
     """Raised if something that a library needs is not installed. The message says what."""
@@ -183,7 +186,7 @@ class OneUseLock:
 def _threads(url: str, **options: Any) -> Iterator[Any]:
     import holdfast
 
-    with holdfast.connect(url) as client:
+    with holdfast.connect(url, patience_s=PATIENCE_S) as client:
         yield client.lock(_own_name("threads", options), **options)
 
 
@@ -191,7 +194,7 @@ def _threads(url: str, **options: Any) -> Iterator[Any]:
 async def _asyncio(url: str, **options: Any) -> AsyncIterator[Any]:
     from holdfast import aio
 
-    async with aio.connect(url) as client:
+    async with aio.connect(url, patience_s=PATIENCE_S) as client:
         yield client.lock(_own_name("asyncio", options), **options)
 
 

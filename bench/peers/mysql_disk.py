@@ -9,6 +9,8 @@ ENGINE = mysql.ENGINE._replace(
     title="MySQL, with the disk",
     counter=None,
     serve=mysql.serve(waits_for_disk=True),
-    peers=tuple(mysql.ENGINE.peer(name)._replace(use="pair") for name in ("floor", "holdfast", "GET_LOCK")),
+    peers=tuple(
+        mysql.ENGINE.peer(name)._replace(use="pair") for name in ("floor", "holdfast", "holdfast.aio", "GET_LOCK")
+    ),
     floor_note="two bare `UPDATE`s of one row by PyMySQL",
 )

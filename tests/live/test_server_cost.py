@@ -20,7 +20,8 @@ def test_each_operation_has_its_costs(name: str) -> None:
     assert next(iter(costs.values()))[BYTES].ours[0] > 0  # a free lock is written to the log
     assert of_server(name, costs).reached is not None
     assert all(f"\n| {operation} | " in details(costs) for operation in OPERATION)
-    page = updated(SERVERS_PAGE.read_text(), {"the only server": costs})
-    assert page.count("\n|") == 2 + len(OPERATION)
+    before = SERVERS_PAGE.read_text()
+    page = updated(before, {"the only server": costs})
+    assert len(page.splitlines()) == len(before.splitlines())
     assert "| time, bytes | the only server |" in page
     assert "trust ratios" in page.partition("Measured on: ")[2]
