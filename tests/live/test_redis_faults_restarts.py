@@ -123,9 +123,10 @@ def test_out_of_memory_refuses_who_comes_in_one_clear_error_and_lets_others_rene
     thread = threading.Thread(target=lambda: entered.append(patient.lock("x", ttl_s=60.0).acquire(timeout_s=60)))
     thread.start()
     eventually(lambda: server.waiters("x") == 1)
-    set_patience(client, 1.0)
+    newcomer = connect(server.url)
+    set_patience(newcomer, 1.0)
     server.client.config_set("maxmemory", "1")
-    for refused in (client.lock("new").acquire, client.lock("x").acquire):
+    for refused in (newcomer.lock("new").acquire, newcomer.lock("x").acquire):
         with pytest.raises(Unavailable, match=r"did not serve enter.*out of memory.*raise maxmemory"):
             refused()
     renew_now(patient)
