@@ -159,9 +159,9 @@ Made by `make bench` in {minutes:.0f} minutes: {machine()}.
 - A cell is the median of all rounds, in brackets the least and the most. In each round all locks take their turns, and
   a ratio is taken within the round. The machine is small and shared: trust ratios above about 1.5.
 - *A free lock*: {effort.pair_rounds} rounds of at least {effort.pairs} pairs by one process.
-- *One key*: each process takes the lock again and again, {effort.rounds} × {effort.seconds:g} s. **Hand-overs** are
-  acquisitions by another process than the last. A lock that polls is mostly taken again by the process that just
-  released it, so its acquisitions say little. A time in the name of such a lock is how often it polls.
+- *One key*: each process takes the lock again and again, {effort.rounds} × {effort.seconds:g} s (longer on Kubernetes).
+  **Hand-overs** are acquisitions by another process than the last. A lock that polls is mostly taken again by the
+  process that just released it, so its acquisitions say little. A time in its name is how often it polls.
 - Jain's index is 1 where all processes got the same, 1/n where one got everything. *Max ms* is the longest wait.
 - *Commands* are what clients sent, and *CPU* is the time of all their threads. *Server CPU* is the processor time of
   the server's processes. *In commands* is Redis's own measurement of the time in which it serves nobody else.

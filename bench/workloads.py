@@ -224,6 +224,7 @@ def contests(of: Engine, urls: Urls, peers: list[Peer], effort: Effort, say: Say
     """Let processes compete for each library's lock. A library that fails is left out of later rounds."""
     if not peers:
         return {}
+    effort = effort._replace(seconds=effort.seconds * of.stretch)
     of_fair = (*effort.contests, *(effort.queue_contests if of.compares_queues else ()))
     found: Contests = {one: defaultdict(lambda: defaultdict(list)) for one in of_fair}
     # For each library and contest, how many commands of each name it takes for a hand-over.

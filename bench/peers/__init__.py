@@ -108,6 +108,8 @@ class Engine(NamedTuple):
     """Returns how often the server has executed each command, and how long that took."""
     compares_queues: bool = False
     """Whether the fair locks also compete among many processes that hold the lock for a millisecond."""
+    stretch: int = 1
+    """How many times longer contests are, because it takes long until all processes have joined the queue."""
 
     def peer(self, name: str) -> Peer:
         return next(peer for peer in self.peers if peer.name == name)

@@ -88,4 +88,5 @@ ENGINE = Engine(
     "floor",
     "two updates of one Lease object",
     _version,
+    stretch=3,
 )
