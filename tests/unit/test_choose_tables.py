@@ -102,7 +102,7 @@ def test_other_locks_on_each_engine_are_in_the_tables() -> None:
     for one in DEPLOYMENTS:
         table = shipped.table("locks", one.engine, "One key, 8 processes, 1 ms inside")
         assert table.figure("holdfast", "hand-overs/s")
-        assert len(table.rows) > 3
+        assert any(not name.startswith("holdfast") for name in table.rows)
 
 
 def test_the_page_of_choosing_has_the_table_of_this_data() -> None:
