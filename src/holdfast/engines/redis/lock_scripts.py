@@ -22,6 +22,9 @@ A waiting claim whose lease has ended is removed when the claim behind it asks, 
 
 The other key is that of the last token of the namespace. `scripts` explains it, and also the layout that clients of the
 first release know. As long as those may be in use, exclusive locks have that layout, and the reply is `OTHER`.
+
+For ten seconds after each write of the other key, tokens are noted in the hash only. So a token can fall in one case:
+the hash has expired, the server's clock is set back into these ten seconds, and the other key was not written since.
 """
 
 from __future__ import annotations
