@@ -15,7 +15,7 @@ from holdfast.engines.document.bells import signals_in
 from holdfast.engines.document.client import DocumentClient, Environment
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.names import bell_of
-from holdfast.engines.document.steps import Call, Pause, Steps, TakeTurn
+from holdfast.engines.document.steps import Call, Pause, Steps, WriteTurn
 from holdfast.engines.document.store import Document
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.memory import MemoryEngine
@@ -149,7 +149,7 @@ class DocumentLink:
         try:
             step = next(operation)
             while True:
-                if isinstance(step, TakeTurn):  # safety must not depend on turns, so there are none here
+                if isinstance(step, WriteTurn):  # safety must not depend on turns, so there are none here
                     step = operation.send(None)
                 elif isinstance(step, Pause):
                     await self._sleep(min(step.pause_s, until - self._clock.now()))

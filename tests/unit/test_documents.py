@@ -26,7 +26,7 @@ from holdfast.engines.document.contents import OBSERVED_TOMBSTONES, RECENT
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.links import AT_ONCE, call_store
 from holdfast.engines.document.names import key_of
-from holdfast.engines.document.steps import Pause, TakeTurn
+from holdfast.engines.document.steps import Pause, WriteTurn
 from holdfast.engines.document.stores.memory import MemoryStore
 from holdfast.engines.document.timing import StoreClock
 from holdfast.errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
@@ -96,7 +96,7 @@ class Machine:
         try:
             step = next(operation)
             while True:
-                if isinstance(step, TakeTurn):
+                if isinstance(step, WriteTurn):
                     step = operation.send(None)
                 elif isinstance(step, Pause):
                     self.now += step.pause_s

@@ -28,7 +28,7 @@ from ..common.queue_change import QueueChange
 from .client import DocumentClient, Outcome
 from .contents import CellState
 from .links import AsyncDocumentLink, DocumentLink
-from .steps import Steps, TakeTurn
+from .steps import Steps, WriteTurn
 from .store import DocumentStore
 
 T = TypeVar("T")
@@ -81,7 +81,7 @@ class DocumentEngine:
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
         def body(client: DocumentClient, until: float) -> Steps[ClaimStatus]:
-            yield TakeTurn(turnstile.address, is_urgent=False)
+            yield WriteTurn(turnstile.address, is_urgent=False)
             # A caller that does not wait cannot observe whether the holder is dead. The next one can go on from here.
             status = yield from client.change_queue(
                 turnstile,
@@ -103,7 +103,7 @@ class DocumentEngine:
         def body(client: DocumentClient, until: float) -> Steps[bool]:
             client.news.remove(turnstile, claim_id)
             try:
-                yield TakeTurn(turnstile.address, is_urgent=True)
+                yield WriteTurn(turnstile.address, is_urgent=True)
                 return (yield from client.change_queue(turnstile, leave, until, is_urgent=True))
             finally:
                 if client.news.line is not None:
@@ -199,7 +199,7 @@ def _renew(turnstile: Turnstile, claims: Sequence[Claim]) -> Request[dict[str, C
         return {id: status if status.state is State.GONE else change.status(id) for id, status in found.items()}
 
     def body(client: DocumentClient, until: float) -> Steps[dict[str, ClaimStatus]]:
-        yield TakeTurn(turnstile.address, is_urgent=True)
+        yield WriteTurn(turnstile.address, is_urgent=True)
         return (yield from client.change_queue(turnstile, renew, until, told=_same))
 
     return _request("renew", body)

@@ -28,7 +28,7 @@ from .client import DocumentClient, Environment
 from .following import Following
 from .line import Line
 from .names import bell_of, key_of
-from .steps import Call, Pause, Step, Steps, TakeTurn
+from .steps import Call, Pause, Step, Steps, WriteTurn
 from .store import Document, DocumentStore
 from .timing import machine_id
 from .write_turns import WriteTurns
@@ -129,7 +129,7 @@ class DocumentLink:
 
         def exchange(step: Step) -> Any:
             left_s = until - clock.now()
-            if isinstance(step, TakeTurn):  # the change itself gets at least half of the time
+            if isinstance(step, WriteTurn):  # the change itself gets at least half of the time
                 return turn.enter_context(self._turns.take(step.address, left_s / 2, is_urgent=step.is_urgent))
             if isinstance(step, Pause):
                 return time.sleep(max(0.0, min(step.pause_s, left_s)))
@@ -283,7 +283,7 @@ class AsyncDocumentLink:
 
         async def exchange(step: Step) -> Any:
             left_s = max(0.001, until - clock.now())
-            if isinstance(step, TakeTurn):
+            if isinstance(step, WriteTurn):
                 return await self._take_turn(step.address, left_s / 2, turn)
             if isinstance(step, Pause):
                 return await asyncio.sleep(min(step.pause_s, left_s))

@@ -21,14 +21,14 @@ class Pause(NamedTuple):
     pause_s: float
 
 
-class TakeTurn(NamedTuple):
+class WriteTurn(NamedTuple):
     """A hint to wait until no other operation of this client changes a queue. The turn ends with the operation."""
 
     address: str
     is_urgent: bool
 
 
-Step = Call | Pause | TakeTurn
+Step = Call | Pause | WriteTurn
 
 Steps = Generator[Step, Any, T]
 """An operation that yields steps, receives the replies, and returns a result."""
