@@ -11,10 +11,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from tools.choosing_page import PLACE, table
-
 FOLDER = Path(__file__).resolve().parent.parent / "docs" / "project" / "evidence"
 PAGE = FOLDER.parent / "evidence.md"
+PLACE = re.compile(r"(<!-- table: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
+"""A table on the page, between two comments. The first one has the table's name."""
 Run = dict[str, Any]
 
 
@@ -59,6 +59,12 @@ def bound(seen: int, tried: int) -> str:
         return "–"
     share = most(seen) / tried
     return f"{seen} in {tried:,}: under {share * 100:.2g} %" if share < 1 else f"{seen} in {tried:,}"
+
+
+def table(head: list[str], rows: list[list[str]], numbers: int = 0) -> str:
+    """Return a table in Markdown. Its last ``numbers`` columns are aligned to the right."""
+    rule = ["---"] * (len(head) - numbers) + ["---:"] * numbers
+    return "".join(f"| {' | '.join(row)} |\n" for row in (head, rule, *rows))
 
 
 def simulator() -> str:

@@ -14,7 +14,7 @@ from tools.evidence import add, simulated
 def test_the_page_has_the_tables_of_the_data() -> None:
     page = evidence_page.PAGE.read_text()
     assert page == evidence_page.written(page), "python -m tools.evidence_page writes them anew"
-    assert all(f"<!-- table: {name} -->" in page for name in evidence_page.TABLES)
+    assert all(table() in page for table in evidence_page.TABLES.values())
 
 
 @pytest.mark.parametrize(("seen", "mean"), [(0, 2.996), (1, 4.744), (5, 10.513), (50, 63.287)])
