@@ -184,6 +184,21 @@ def test_any_mix_of_weights_refusals_and_absent_members_is_divided(seed: int) ->
             assert place in able or is_kept_for_absent or (place == NOBODY and not able)
 
 
+@pytest.mark.parametrize("seed", range(10))
+def test_dividing_again_with_the_same_refusals_moves_nothing(seed: int) -> None:
+    chance = random.Random(seed)
+    for _ in range(500):
+        first, *others = workers(*(chance.randint(1, 3) for _ in range(chance.randint(1, 4))))
+        team = [first, *(one._replace(id="") if chance.random() < 0.2 else one for one in others)]
+        current = [chance.choice([NOBODY, *range(len(team))]) for _ in range(chance.randint(1, 8))]
+        refusals = {
+            at: {n for n, one in enumerate(team) if one.id and chance.random() < 0.3} for at in range(len(current))
+        }
+        refusals = {at: refused for at, refused in refusals.items() if refused}
+        once = share_out(current, [""] * len(current), team, refusals)
+        assert share_out(once, [""] * len(current), team, refusals) == once
+
+
 def test_a_member_that_leaves_takes_along_what_it_asked_for() -> None:
     team = workers(1, 1)
     asked = declined(Assignment.new(8).renewed(team), "id1", 3)

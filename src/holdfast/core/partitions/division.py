@@ -9,6 +9,9 @@ from .worker import NOBODY, Worker
 Refusals = Mapping[int, Collection[int]]
 """The workers that cannot own a partition, as indexes, by partition. Partitions that anybody can own are left out."""
 
+MOST_REPEATS = 5
+"""How often a division with refusals is repeated at most, until it changes nothing."""
+
 
 def share_out(
     current: Sequence[int], former_zones: Sequence[str], workers: Sequence[Worker], refusals: Refusals | None = None
@@ -17,7 +20,19 @@ def share_out(
     # `current` has the present owner of each partition, as an index into `workers`, or `NOBODY`. The new owners are
     # returned in the same form. `former_zones` has the zone of each partition's former owner. A partition that moves
     # goes to a worker in the same zone if possible. A partition that every present worker refuses gets no owner.
-    refusals = refusals or {}
+    places = _divide(current, former_zones, workers, refusals or {})
+    # Refusals can leave a worker above its share, and the next division would round the shares differently. So that
+    # division is made now, before any partition has moved.
+    for _ in range(MOST_REPEATS if refusals else 0):
+        before, places = places, _divide(places, former_zones, workers, refusals or {})
+        if places == before:
+            break
+    return places
+
+
+def _divide(
+    current: Sequence[int], former_zones: Sequence[str], workers: Sequence[Worker], refusals: Refusals
+) -> list[int]:
     places = [NOBODY if place in refusals.get(at, ()) else place for at, place in enumerate(current)]
     if not workers:
         return [NOBODY] * len(places)
