@@ -135,6 +135,10 @@ class Orders:
     def change_weight(self, weight: int) -> None:
         self.partitions.change_weight(weight)
 
+    def report_loads(self, loads: list[float]) -> None:
+        for partition, lease in self.partitions.owned.items():
+            lease.report_load(loads[partition])
+
     def leave(self) -> None:
         self.partitions.leave()
 

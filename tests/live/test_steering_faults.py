@@ -170,6 +170,40 @@ def test_a_declined_partition_and_a_weight_outlast_the_failure_of_another_member
         assert bad not in until_shared({picky: 3, spare: 3, failing: 6})[picky]
 
 
+def until_alone(hot: int, loads: list[float], peers: list[Peer]) -> Peer:
+    """Let members report ``loads`` until they own all partitions and one of them has only ``hot``. Return that one."""
+    owned: dict[Peer, list[int]] = {}
+
+    def is_alone() -> bool:
+        for peer in peers:
+            if loads:
+                peer.do("report_loads", loads)
+            owned[peer] = peer.do("owned")
+        everything = sorted(partition for partitions in owned.values() for partition in partitions)
+        return everything == list(range(COUNT)) and [hot] in owned.values()
+
+    eventually(is_alone, 90)
+    return next(peer for peer in peers if owned[peer] == [hot])
+
+
+def test_the_load_of_a_partition_outlasts_the_failure_of_its_owner(
+    hf: holdfast.Client, start: Start, fault: signal.Signals
+) -> None:
+    peers = [start(owner) for owner in "abc"]
+    for peer in peers:
+        peer.do("share", "p", COUNT, SHORT_S)
+    until_shared(dict.fromkeys(peers, 4))
+    loads = [15.0] + [1.0] * (COUNT - 1)
+    failing = until_alone(0, loads, peers)
+    failing.signal(fault)
+    until_alone(0, [], [peer for peer in peers if peer is not failing])
+    assert hf.partitions("p", COUNT).assignment().loads == tuple(loads)
+    if fault == signal.SIGSTOP:
+        failing.signal(signal.SIGCONT)
+        eventually(lambda: len(hf.partitions("p", COUNT).members()) == 3 and failing.do("owned"), 90)
+        until_alone(0, [], peers)
+
+
 # -- limits
 
 
@@ -256,3 +290,30 @@ def test_a_declined_partition_and_a_weight_outlast_assignments_by_the_first_rele
     assert bad not in until_shared({old: 3, new: 6, third: 3})[new]
     third.do("leave")
     assert bad in until_shared({old: 4, new: 8})[old]
+
+
+@BESIDE_FIRST_RELEASE
+def test_loads_are_evened_out_beside_members_of_the_first_release(hf: holdfast.Client, start: Start) -> None:
+    old, new, third = start("old", launcher=FIRST_RELEASE), start("new"), start("third", launcher=FIRST_RELEASE)
+    for peer in (old, new):  # the member that joined first makes the assignments
+        peer.do("share", "p", COUNT, LONG_S)
+    until_shared({old: 6, new: 6})
+    new.do("report_loads", [1.0] * COUNT)
+    partitions = hf.partitions("p", COUNT)
+    eventually(lambda: partitions.assignment().loads, 90)
+    third.do("share", "p", COUNT, LONG_S)
+    its = until_shared({old: 4, new: 4, third: 4})[new]
+    eventually(lambda: [at for at, load in enumerate(partitions.assignment().loads) if load] == its, 90)
+    third.do("leave")
+    until_shared({old: 6, new: 6})
+    newer = start("newer")
+    newer.do("share", "p", COUNT, LONG_S)
+    hot = set(until_shared({old: 4, new: 4, newer: 4})[new][:2])
+
+    def is_spread() -> bool:
+        for peer in (new, newer):
+            peer.do("report_loads", [100.0 if partition in hot else 1.0 for partition in range(COUNT)])
+        owned = [peer.do("owned") for peer in (old, new, newer)]
+        return sum(map(len, owned)) == COUNT and all(len(hot.intersection(its)) < 2 for its in owned)
+
+    eventually(is_spread, 90)

@@ -93,3 +93,22 @@ def test_where_many_are_left_out_it_is_said_how_to_see_only_some(
     monkeypatch.setattr(status_output, "MANY", 30)
     status.print_overview(view, (), 20, "")
     assert "50 locks in all; 3 claims wait." in out(capsys)
+
+
+def test_reported_loads_are_shown_for_members_and_partitions(
+    hf: FakeClient, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with hf.partitions("orders", 3).join(name="web") as share:
+        hf.clock.advance(1)
+        status.print_overview(drive(gather(hf.session)), (), None, "")
+        assert "load" not in out(capsys)
+        share.owned[0].report_load(4800)
+        share.owned[1].report_load(12.25)
+        hf.clock.advance(10)
+        view = drive(gather(hf.session))
+    status.print_overview(view, (), None, "")
+    rows = [line.split() for line in out(capsys).splitlines()]
+    assert ["web", "alive", "3", "3", "4,812"] in [row[:5] for row in rows]
+    assert [row[3:] for row in rows if row[1:2] == ["web"]] == [["4,800"], ["12.2"], []]
+    (orders,) = document(view, True)["partitions"]
+    assert [one["load"] for one in orders["members"] + orders["places"]] == [4812.25, 4800, 12.25, None]

@@ -156,6 +156,19 @@ class PartitionLease(Lease):
         """
         await self._share.decline(self.partition, for_s, why)
 
+    def report_load(self, load: float | None) -> None:
+        """Report how busy this partition is, so that the members get equal loads instead of equal numbers.
+
+        ``load`` is 0 or more, in any unit that all members use, such as records per second. It counts until this or a
+        later owner reports another one; None forgets it. A partition without a load counts as an average one.
+
+        The call returns at once: the latest report is stored in the background every few seconds, and ignored if the
+        lease has ended by then. Raises `Misuse` for a load that is negative or not finite, and `Unsupported` if the
+        engine cannot store the loads of so many partitions.
+        """
+        self._session.refuse_fork()
+        self._share.report_load(self.partition, self._claim_state, load)
+
     async def _open(self) -> cells.CellOpening:
         """Return the cell that stores the checkpoint. The first call opens the cell."""
         self._session.refuse_fork()

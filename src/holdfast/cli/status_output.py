@@ -105,13 +105,14 @@ class StatusTables:
         """Yield a table for each set of partitions, with the numbers that each member owns and should own."""
         for one in sets:
             yield Text(printable(one.name) + ": " + state_of(one))
-            table = self._table(
-                "member", "health", "owns", "should own", wide=("process",), right=("owns", "should own")
-            )
+            has_loads = any(portion.load is not None for portion in one.portions)
+            numbers = ("owns", "should own", "load") if has_loads else ("owns", "should own")
+            table = self._table("member", "health", *numbers, wide=("process",), right=numbers)
             shown, rest = self._bounded(one.portions)
             for portion in shown:
                 should = f"{portion.wanted:,}" if one.epoch else ""
                 cells = [printable(portion.name), state(portion), f"{portion.owned:,}", should]
+                cells += [_load(portion.load)] if has_loads else []
                 table.add_row(*cells, *((printable(portion.owner),) if self.wide else ()))
             yield indented(fitted(table, self.width))
             yield from _more(rest, "member")
@@ -256,12 +257,21 @@ def _unsettled(one: PartitionsStatus) -> Iterator[str]:
 
 def _places(places: Sequence[PartitionStatus]) -> Table:
     """Return a table with the present and the intended owner of each partition."""
-    table = plain_table("partition", "who", "should own", "token")
+    has_loads = any(place.load is not None for place in places)
+    table = plain_table("partition", "who", "should own", "token", *(["load"] if has_loads else []))
     for place in places:
         wanted = place.wanted if place.wanted != place.owner else ""
         token = str(place.claim.token) if place.claim else ""
-        table.add_row(str(place.partition), printable(place.owner), printable(wanted), token)
+        load = [_load(place.load)] if has_loads else []
+        table.add_row(str(place.partition), printable(place.owner), printable(wanted), token, *load)
     return table
+
+
+def _load(load: float | None) -> str:
+    """Return a reported load as text, such as ``12.5`` or ``4,800``. The text is empty if there is no report."""
+    if load is None:
+        return ""
+    return f"{load:.3g}" if load < 100 else f"{load:,.0f}"
 
 
 def waits(lock: Snapshot) -> str:

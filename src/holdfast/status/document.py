@@ -91,6 +91,7 @@ def partitions_as_dict(one: PartitionsStatus, everything: bool) -> dict[str, Any
                 "owned": portion.owned,
                 "wanted": portion.wanted if one.epoch else None,
                 "leaving": portion.leaving,
+                "load": portion.load,
                 "claim": portion.member and {**claim_as_dict(portion.member.claim), "health": portion.member.health},
             }
             for portion in one.portions
@@ -106,6 +107,7 @@ def partitions_as_dict(one: PartitionsStatus, everything: bool) -> dict[str, Any
                 "owner": partition.owner or None,
                 "wanted": partition.wanted or None,
                 "token": partition.claim.token if partition.claim else None,
+                "load": partition.load,
             }
             for partition in one.places
         ]

@@ -23,6 +23,7 @@ class PartitionStatus:
     """One partition, its ``owner``, and the member that should own it (``wanted``).
 
     A name is empty if there is no such member. ``handing_over`` is set while the partition moves to another owner.
+    ``load`` is None unless an owner has reported one.
     """
 
     partition: int
@@ -30,6 +31,7 @@ class PartitionStatus:
     wanted: str
     handing_over: bool
     claim: ClaimView | None
+    load: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +39,7 @@ class MemberPartitions:
     """How many partitions a member owns, and how many it should own (``wanted``).
 
     A member that has left, or is ``leaving``, is included until other members own its partitions. ``member`` is then
-    None.
+    None. ``load`` is the sum of the reported loads of the partitions that it owns, or None if they have none.
     """
 
     name: str
@@ -46,6 +48,7 @@ class MemberPartitions:
     owned: int
     wanted: int
     leaving: bool = False
+    load: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,17 +103,27 @@ def summarize(
     owners = {partition: claim.payload.decode(errors="replace") for partition, claim in claims.items()}
     processes = {owners[partition]: claim.owner for partition, claim in claims.items()}
     called = processes | leaving | {worker.name: worker.called for worker in assignment.workers} | _display_names(here)
+    loads = {partition: load for partition, load in enumerate(assignment.loads) if load is not None}
+    busy: dict[str, float] = {}
+    for partition in owners.keys() & loads.keys():
+        busy[owners[partition]] = busy.get(owners[partition], 0.0) + loads[partition]
 
     def place(partition: int) -> PartitionStatus:
         owner, should = owners.get(partition, ""), wanted.get(partition, "")
         moves = bool(owner) and (bool(held[partition].waiting) or should not in ("", owner))
-        return PartitionStatus(partition, called.get(owner, ""), called.get(should, ""), moves, claims.get(partition))
+        names = called.get(owner, ""), called.get(should, "")
+        return PartitionStatus(partition, *names, moves, claims.get(partition), loads.get(partition))
 
     owned, share = Counter(owners.values()), Counter(wanted.values())
     gone = sorted((owned.keys() | share.keys()) - here.keys(), key=called.__getitem__)
-    portions = [MemberPartitions(called[one], it.claim.owner, it, owned[one], share[one]) for one, it in here.items()]
+    portions = [
+        MemberPartitions(called[one], it.claim.owner, it, owned[one], share[one], load=busy.get(one))
+        for one, it in here.items()
+    ]
     portions += [
-        MemberPartitions(called[one], processes.get(one, ""), None, owned[one], share[one], one in leaving)
+        MemberPartitions(
+            called[one], processes.get(one, ""), None, owned[one], share[one], one in leaving, busy.get(one)
+        )
         for one in gone
     ]
     places = tuple(place(partition) for partition in (range(count) if count else sorted(held)))

@@ -9,7 +9,7 @@ released, and read the cell then. `intervals` says which member acts and reads w
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -116,6 +116,26 @@ class Assigner(PartitionObserver):
         claim_state = self._session.new_claim_state(self._lock, 1, self._ttl_s)
         await leases.acquire(self._session, claim_state, Queue(), None)
         await self._assign(claim_state, change, why)
+
+    async def store_loads(self, loads: Mapping[int, float | None]) -> None:
+        """Write the loads of some partitions into the assignment. Its owners, epoch and history stay the same."""
+        session = self._session
+        claim_state = session.new_claim_state(self._lock, 1, self._ttl_s)
+        await leases.acquire(session, claim_state, Queue(), None)
+        try:
+            opening = await cells.open_cell(session, self._group.address, claim_state)
+            assignment = loaded(opening.value, self._group.capacity)
+            members = [worker.id for worker in assignment.workers if worker.id]
+            if self.member_id in members:
+                assignment = assignment.with_loads(loads)
+                has_shares = len(members) > intervals.WATCHERS
+                changes = stored_shares.written(assignment, opening.version + 1) if has_shares else []
+                await cells.put(session, opening, assignment.dump(), changes)
+            self._store(assignment)
+            self._compare()
+        finally:
+            with contextlib.suppress(LeaseLost):
+                await session.release(claim_state)
 
     async def _assign(
         self, claim_state: ClaimState, change: Callable[[Assignment], Assignment] | None = None, why: str = ""

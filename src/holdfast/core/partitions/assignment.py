@@ -3,7 +3,8 @@
 An assignment by hashing would need no stored state, but its shares are even only on average: with 100 partitions for
 each member they differ by about 10 %. Evening them out would move partitions between members that stay. So the
 assignment is stored in a cell, and each new one is made from the last. A member's share follows from its weight,
-rounded up or down. A partition keeps its owner unless that member is gone or has more than its share.
+rounded up or down. A partition keeps its owner unless that member is gone or has more than its share. Once
+members report the loads of their partitions, `balance` divides the load instead of the number of partitions.
 """
 
 from __future__ import annotations
@@ -11,18 +12,25 @@ from __future__ import annotations
 import base64
 import functools
 import json
-import sys
-from array import array
-from collections.abc import Sequence
+import struct
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import Any
 
 from ...errors import other_layout
 from .. import changes
 from ..changes import FailoverChange
+from .balance import balance
 from .division import counts, share_out
 from .worker import NOBODY, Preference, Worker
 
 LAYOUT = 1
+
+BYTES_PER_PARTITION = 8
+"""The stored size of a partition's owner and load: 2 and 4 bytes, in base64."""
+
+UNREPORTED = -1.0
+"""Is stored in place of a load that nobody has reported."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +39,8 @@ class Assignment:
 
     ``places`` has one number for each partition: the index of its owner in ``workers``, or `NOBODY`. ``epoch`` is the
     number of this assignment, which rises with each new one. ``history`` has the last changes. ``preferences`` has what
-    present members have asked for.
+    present members have asked for. ``loads`` has the reported load of each partition or None, and is empty if no
+    partition has one.
     """
 
     places: tuple[int, ...]
@@ -39,6 +48,7 @@ class Assignment:
     epoch: int = 0
     history: tuple[FailoverChange, ...] = ()
     preferences: tuple[Preference, ...] = ()
+    loads: tuple[float | None, ...] = ()
 
     @staticmethod
     def new(count: int) -> Assignment:
@@ -100,6 +110,22 @@ class Assignment:
                 found.setdefault(partition, []).append(names.get(one.member, one.member))
         return found
 
+    def load_of(self, partition: int) -> float | None:
+        """Return the reported load of a partition, or None if it has none."""
+        return self.loads[partition] if self.loads else None
+
+    def with_loads(self, reports: Mapping[int, float | None]) -> Assignment:
+        """Record the loads of some partitions. The owners stay the same."""
+        loads = list(self.loads or [None] * len(self.places))
+        for partition, load in reports.items():
+            loads[partition] = load
+        return replace(self, loads=tuple(loads) if any(load is not None for load in loads) else ())
+
+    def is_uneven(self) -> bool:
+        """Return whether partitions would move if they were divided again among the same processes."""
+        present = [worker for worker in self.workers if worker.id]
+        return bool(self.renewed(present, [worker.name for worker in self.away()]).moved(self))
+
     def renewed(self, present: Sequence[Worker], may_return: Sequence[str] = ()) -> Assignment:
         """Divide the partitions among the present processes, and return the new assignment."""
         # Absent members whose names are in `may_return` keep their partitions.
@@ -125,26 +151,28 @@ class Assignment:
                 weighted[number] = workers[number]._replace(weight=one.weight)
             for partition in one.declined:
                 refusals.setdefault(partition, set()).add(number)
-        places = tuple(share_out(current, former, weighted, refusals))
-        return Assignment(places, workers, self.epoch + 1, self.history, preferences)
+        if any(self.loads):
+            places = balance(current, former, weighted, refusals, self.loads)
+        else:
+            places = share_out(current, former, weighted, refusals)
+        return Assignment(tuple(places), workers, self.epoch + 1, self.history, preferences, self.loads)
 
     def with_history(self, history: Sequence[FailoverChange]) -> Assignment:
         return replace(self, history=tuple(history[-changes.KEPT :]))
 
     def dump(self) -> bytes:
         """Encode the assignment of partitions as bytes."""
-        places = array("H", self.places)
-        if sys.byteorder == "big":
-            places.byteswap()
         fields: dict[str, object] = {
             "layout": LAYOUT,
             "epoch": self.epoch,
             "workers": self.workers,
-            "places": base64.b64encode(places.tobytes()).decode(),
+            "places": _packed("H", self.places),
             "history": changes.dump(self.history),
         }
         if self.preferences:
             fields["preferences"] = self.preferences
+        if self.loads:
+            fields["loads"] = _packed("f", [UNREPORTED if load is None else load for load in self.loads])
         return json.dumps(fields).encode()
 
     @staticmethod
@@ -157,12 +185,23 @@ class Assignment:
         fields = json.loads(data)
         if fields["layout"] != LAYOUT:
             raise other_layout("the partitions' assignment", fields["layout"], LAYOUT)
-        places = array("H", base64.b64decode(fields["places"]))
-        if sys.byteorder == "big":
-            places.byteswap()
         workers = tuple(Worker(*worker) for worker in fields["workers"])
         preferences = tuple(
             Preference(member, weight, tuple(declined)) for member, weight, declined in fields.get("preferences", ())
         )
         history = tuple(changes.load(fields["history"]))
-        return Assignment(tuple(places), workers, fields["epoch"], history, preferences)
+        # A float of 32 bits has six exact digits, and rounding to them turns 0.10000000149 into 0.1 again.
+        loads = tuple(
+            None if one == UNREPORTED else float(f"{one:.6g}") for one in _unpacked("f", fields.get("loads", ""))
+        )
+        return Assignment(_unpacked("H", fields["places"]), workers, fields["epoch"], history, preferences, loads)
+
+
+def _packed(code: str, numbers: Sequence[float]) -> str:
+    """Encode numbers as little-endian bytes in base64. ``code`` is their format for `struct`."""
+    return base64.b64encode(struct.pack(f"<{len(numbers)}{code}", *numbers)).decode()
+
+
+def _unpacked(code: str, text: str) -> tuple[Any, ...]:
+    data = base64.b64decode(text)
+    return struct.unpack(f"<{len(data) // struct.calcsize(code)}{code}", data)

@@ -39,6 +39,9 @@ LISTS_PER_S, READS_PER_S = 10.0, 50.0
 """How often in a second all members together list each other and read the assignment without a notification, in case
 one was lost."""
 
+REPORT_S, REPORTS_PER_S = 5.0, 1.0
+"""The least time between two writes of loads by one member, and the most such writes in a second by all members."""
+
 
 def act_delay_s(rank: int) -> float:
     """Return how many seconds a process waits for others to assign the partitions."""
@@ -56,6 +59,10 @@ def pause_s(members: int) -> float:
 
 def read_delay_s(members: int) -> float:
     return min(READ_MOST_S, READ_S + PAUSE_S / 5 * members)
+
+
+def report_s(members: int) -> float:
+    return max(REPORT_S, members / REPORTS_PER_S)
 
 
 def rest_s(members: int, per_s: float, random: float) -> float:

@@ -20,6 +20,7 @@ from ..locks.lease import LeaseBase
 from ..session import Session
 from .assigner import Assigner
 from .callbacks import HeldPartition, PartitionCallbacks, PartitionEvent
+from .loads import LoadReporter
 from .membership import MemberInfo, Membership, partition_turnstile
 from .preferences import PreferenceWriter
 
@@ -65,6 +66,7 @@ class ShareBase(Generic[L]):
         self._membership = Membership(session, turnstile, ttl_s, info, self._mailbox)
         self._assigner = Assigner(session, turnstile, ttl_s, self._mailbox)
         self._preferences = PreferenceWriter(session, turnstile, ttl_s, self._membership, self._assigner)
+        self._loads = LoadReporter(session, turnstile, self._assigner, self._wake)
         # ``_entering`` has partitions that this member tries to get, by claim id, and ``_held`` those that it has.
         self._entering: dict[str, tuple[int, ClaimState]] = {}
         self._held: dict[int, HeldPartition[L]] = {}
@@ -109,6 +111,10 @@ class ShareBase(Generic[L]):
         """Change how many partitions this process gets in comparison to others."""
         self._refuse_stopped()
         await self._preferences.change_weight(weight)
+
+    def report_load(self, partition: int, claim_state: ClaimState, load: float | None) -> None:
+        """Remember the load of a partition for the background loop, which stores it."""
+        self._loads.report(partition, claim_state, load)
 
     def _refuse_stopped(self) -> None:
         if self._stopping:
@@ -195,6 +201,7 @@ class ShareBase(Generic[L]):
         if runtime.now() >= assigner.act_at():
             await assigner.act()
         await self._preferences.accept_due()
+        await self._loads.check()
         want = assigner.share
         if assigner.preference_is_missing:
             want = want.difference(assigner.preference.declined)
@@ -209,7 +216,8 @@ class ShareBase(Generic[L]):
         if len(missing) > ENTER_BATCH:
             return runtime.now()
         release_by = min((held.release_by for held in self._held.values()), default=NEVER_S)
-        return min(assigner.look_at, assigner.act_at(), release_by, self._preferences.due_at, self._callbacks.check_at)
+        write_at = min(self._preferences.due_at, self._loads.due_at)
+        return min(assigner.look_at, assigner.act_at(), release_by, write_at, self._callbacks.check_at)
 
     # -- gaining partitions
 

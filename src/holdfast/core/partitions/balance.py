@@ -1,0 +1,148 @@
+"""Dividing partitions among members by their reported loads, with few moves. Does no I/O.
+
+A member's *level* is the load of its partitions divided by its weight. A partition moves only to a member whose level
+stays below the one that the giver had. So no move raises the highest level, and the moves come to an end. Partitions
+are never swapped: that would be two moves for a gain smaller than either partition.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Sequence
+
+from .division import Refusals
+from .worker import NOBODY, Worker
+
+UNEVEN, EVEN = 1.25, 1.05
+"""Partitions begin to move when a giver's level is ``UNEVEN`` times the level that a taker would get, and go on moving
+down to ``EVEN`` times. The gap between the two keeps partitions in place while the reports jitter."""
+
+NEARLY_ALONE = 1.1
+"""A member's other partitions do not begin to move while its load is at most this many times its heaviest partition."""
+
+IDLE = 0.05
+"""The least load that a partition counts for, as a part of the average. So idle partitions are spread, too."""
+
+
+def balance(
+    current: Sequence[int],
+    former_zones: Sequence[str],
+    workers: Sequence[Worker],
+    refusals: Refusals,
+    loads: Sequence[float | None],
+) -> list[int]:
+    """Divide partitions among processes so that the load of each follows its weight, and move few partitions."""
+    # `loads` has the load of each partition, or None if it is unknown; at least one is above 0. The other arguments and
+    # the result are those of `share_out`. An absent worker keeps its partitions and gets no others.
+    sizes = counted(loads)
+    places = [NOBODY if place in refusals.get(at, ()) else place for at, place in enumerate(current)]
+    fleet = _Fleet(places, sizes, workers, refusals)
+    ownerless = [partition for partition, place in enumerate(places) if place == NOBODY]
+    fleet.place(sorted(ownerless, key=lambda partition: -sizes[partition]), former_zones)
+    if fleet.is_uneven():
+        fleet.even_out()
+    return places
+
+
+def counted(loads: Sequence[float | None]) -> list[float]:
+    """Return the load that each partition counts for. A partition without a report counts as an average one."""
+    reported = [load for load in loads if load is not None]
+    average = sum(reported) / len(reported)
+    return [average if load is None else max(load, IDLE * average) for load in loads]
+
+
+class _Fleet:
+    """The present workers with their partitions and levels. Its methods change the list ``places`` in place."""
+
+    def __init__(
+        self, places: list[int], sizes: Sequence[float], workers: Sequence[Worker], refusals: Refusals
+    ) -> None:
+        self._places, self._sizes, self._refusals = places, sizes, refusals
+        self._zones = [worker.zone for worker in workers]
+        self._weights = {number: worker.weight for number, worker in enumerate(workers) if worker.id}
+        self._most_weight = max(self._weights.values(), default=1)
+        # Each worker's partitions as (size, partition), and all workers as (level, worker). Both are kept sorted.
+        self._owned: dict[int, list[tuple[float, int]]] = {number: [] for number in self._weights}
+        for size, partition in sorted(zip(sizes, range(len(sizes)), strict=True)):
+            if places[partition] in self._owned:
+                self._owned[places[partition]].append((size, partition))
+        self._levels = {n: sum(size for size, _ in owned) / self._weights[n] for n, owned in self._owned.items()}
+        self._ranking = sorted((level, number) for number, level in self._levels.items())
+
+    def place(self, partitions: Sequence[int], former_zones: Sequence[str]) -> None:
+        """Give each ownerless partition to the least busy worker, or to one in its former zone that has room for it."""
+        if not self._weights:
+            return
+        total = sum(level * self._weights[number] for level, number in self._ranking)
+        fair = (total + sum(self._sizes[partition] for partition in partitions)) / sum(self._weights.values())
+        for partition in partitions:
+            heir = NOBODY
+            for level, number in self._ranking:
+                if number in self._refusals.get(partition, ()):
+                    continue
+                has_room = level + self._sizes[partition] / self._weights[number] <= fair * EVEN
+                is_near = has_room and self._zones[number] == former_zones[partition]
+                if heir == NOBODY or is_near:
+                    heir = number
+                if is_near or not has_room:
+                    break
+            if heir != NOBODY:
+                self._move(partition, heir)
+
+    def is_uneven(self) -> bool:
+        """Return whether a worker is so much busier than another that partitions should move."""
+        return any(self._best_move(giver, UNEVEN) for giver in self._weights)
+
+    def even_out(self) -> None:
+        """Move partitions away from the busiest workers until no move is worthwhile."""
+        has_moved = True
+        while has_moved:  # a worker that had nothing to give may have something after the moves of others
+            has_moved = False
+            done: set[int] = set()
+            while len(done) < len(self._ranking):
+                giver = next(number for _, number in reversed(self._ranking) if number not in done)
+                if move := self._best_move(giver, EVEN):
+                    self._move(*move)
+                    has_moved = True
+                else:
+                    done.add(giver)
+
+    def _best_move(self, giver: int, margin: float) -> tuple[int, int] | None:
+        """Return a partition of ``giver`` and the least busy worker that can take it, or None if there is none.
+
+        The taker's new level, multiplied by ``margin``, has to be below the giver's present level.
+        """
+        owned, level, weight = self._owned[giver], self._levels[giver], self._weights[giver]
+        limit = level / margin
+        if owned and owned[-1][0] / weight * min(margin, NEARLY_ALONE) >= level:
+            # One partition is nearly all of the load, so moving the others away would gain nearly nothing.
+            owned = owned[-1:]
+        for taker_level, taker in self._ranking:
+            if not owned or owned[0][0] >= (limit - taker_level) * self._most_weight:
+                break
+            room = (limit - taker_level) * self._weights[taker]
+            ideal = (level - taker_level) / (1 / weight + 1 / self._weights[taker])  # would make both levels equal
+            middle, end = bisect_left(owned, (min(ideal, room),)), bisect_left(owned, (room,))
+            options: list[tuple[float, int]] = []
+            for indexes in (range(middle - 1, -1, -1), range(middle, end)):
+                accepted = (owned[at] for at in indexes if taker not in self._refusals.get(owned[at][1], ()))
+                if nearest := next(accepted, None):
+                    size, partition = nearest
+                    options.append((max(level - size / weight, taker_level + size / self._weights[taker]), partition))
+            if options:
+                return min(options)[1], taker
+        return None
+
+    def _move(self, partition: int, taker: int) -> None:
+        giver, size = self._places[partition], self._sizes[partition]
+        if giver != NOBODY:
+            del self._owned[giver][bisect_left(self._owned[giver], (size, partition))]
+            self._add_load(giver, -size)
+        insort(self._owned[taker], (size, partition))
+        self._add_load(taker, size)
+        self._places[partition] = taker
+
+    def _add_load(self, worker: int, load: float) -> None:
+        del self._ranking[bisect_left(self._ranking, (self._levels[worker], worker))]
+        self._levels[worker] += load / self._weights[worker]
+        insort(self._ranking, (self._levels[worker], worker))
