@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 
 def __getattr__(name: str) -> Any:
-    """Import `ShardedStore` when it is first used, so that other programs start faster."""
+    """Import `ShardedStore` on first use, so that programs that do not need it start faster."""
     if name != "ShardedStore":
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     import importlib

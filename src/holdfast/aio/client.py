@@ -83,10 +83,11 @@ class Client(AsyncClientBase):
     def semaphore(self, name: str, permits: int, weight: int = 1, **options: Unpack[LockOptions]) -> Lock: ...
 
     def semaphore(self, name: str, permits: int, weight: int = 1, **options: Unpack[LockOptions]) -> Lock:
-        """Return a semaphore with ``permits`` permits, of which each holder takes ``weight``.
+        """Return a semaphore that has ``permits`` permits in total. Each acquisition takes ``weight`` of them.
 
-        Clients may give different numbers, for example during a rolling deployment. Each client then waits until the
-        permits in use, with its own, are no more than the number that it gave. `LockOptions` lists the options.
+        Clients may pass different values for ``permits``, for example during a rolling deployment. Each client
+        then waits until the permits in use plus its own ``weight`` do not exceed the value that it passed.
+        `LockOptions` lists the options.
         """
         return Lock(self, lock_options.semaphore(self.capabilities, name, permits, weight, {**options}))
 
@@ -99,7 +100,9 @@ class Client(AsyncClientBase):
         return Cell(self, cells.check_cell(self.capabilities, name))
 
     def group(self, name: str) -> Group:
-        """Return a group, which processes join to show others that they are alive."""
+        """Return the group called ``name``: a membership list that processes join to show
+        others that they are alive.
+        """
         return Group(self, groups.group_turnstile(self.capabilities, name))
 
     def election(self, name: str, ttl_s: float | None = None, on_unsure: OnUnsure = "stop") -> Election:
@@ -168,19 +171,20 @@ def connect(
     renewer: RenewerKind = "here",
     hang_s: float = HANG_S,
 ) -> Client:
-    """Return a client of the engine that ``target`` names. It connects at its first use.
+    """Return a client for an engine (the backend that stores the locks). The client connects when it is first used.
 
-    - ``target``: a URL such as ``redis://localhost``, or a client object of redis-py, kazoo or psycopg. The default is
-      the environment variable HOLDFAST_URL, or else an SQLite file for the processes of this machine. ``file:PATH`` and
-      ``env:NAME`` name a file or a variable that has the URL.
-    - ``namespace``: clients share locks, cells and all else only with clients of the same namespace.
-    - ``scope``: raise `Unsupported` unless the engine reaches so far: ``process``, ``machine`` or ``fleet``.
+    - ``target``: the engine, as a URL such as ``redis://localhost`` or a client object of redis-py, kazoo or psycopg.
+      The default is the environment variable HOLDFAST_URL, or else an SQLite file that this machine's processes share.
+      ``file:PATH`` and ``env:NAME`` read the URL from a file or an environment variable.
+    - ``namespace``: only clients with the same namespace share locks, stored values (cells) and everything else.
+    - ``scope``: how widely locks must be shared: within one ``process``, one ``machine``, or a ``fleet`` of machines.
+      `Unsupported` is raised if the engine cannot share them that widely.
     - ``patience_s``: for how many seconds a call tries to reach the engine before it raises `Unavailable`.
-    - ``hooks``: functions that are called with an `Event` at each step of a lease: for logs, metrics and traces.
-    - ``owner``: the name of this client in ``holdfast status`` and in lists of members; ``host:pid`` by default.
-    - ``renewer``: with ``process``, a second process renews the leases as well, so that they survive calls that block
-      this process, such as long C functions that hold the GIL. It stops when this process has not run for ``hang_s``
-      seconds.
+    - ``hooks``: functions that are called with an `Event` at each step in a lease's life, for logs, metrics and traces.
+    - ``owner``: the name of this client in ``holdfast status`` and in lists of group members; ``host:pid`` by default.
+    - ``renewer``: if set to ``process``, a helper process also renews the client's leases, so that they survive calls
+      that block this process, such as long C functions that hold the GIL. The helper stops renewing when this process
+      has not run for ``hang_s`` seconds.
 
     Raises `Misuse` for a bad argument, and `Unsupported` if the engine's package is not installed.
     """

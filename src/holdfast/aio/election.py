@@ -63,11 +63,12 @@ class Election:
         return await elections.leader(self._client.session, self._rules, timeout_s)
 
     def observe(self, timeout_s: float | None = None) -> AsyncIterator[Leader | None]:
-        """Yield the present leader, or None, and then the new one after each change.
+        """Yield the current leader, or None if there is none, and then the new one after each change.
 
         The iterator ends when nothing has changed for ``timeout_s`` seconds; by default it never ends. It always yields
-        the latest state, but may skip states in between. What `Leadership.update` changes is yielded within 5 seconds.
-        While the engine is out of reach the iterator waits; it raises `Unavailable` if the timeout ends meanwhile.
+        the latest state, but may skip states in between. Changes that the leader makes with `Leadership.update` are
+        yielded within 5 seconds. While the engine is unreachable, the iterator waits; it raises `Unavailable` if the
+        timeout expires meanwhile.
         """
         session = self._client.session
         return follow(session, elections.watch(session, self._rules), timeout_s)
@@ -75,15 +76,18 @@ class Election:
     async def hand_over(
         self, to: str | None = None, *, stay_out_s: float = 0.0, timeout_s: float | None = None
     ) -> Leader:
-        """Ask the leader to stop its work and to resign, and return the next leader as soon as it leads.
+        """Ask the current leader to stop its work and resign. Return the next leader as soon as it has taken over.
 
-        The work never runs twice: the next leader is elected when the present one has resigned. ``to`` names the next
-        leader, by its host or as ``host:pid``. The former leader is asked not to campaign for ``stay_out_s`` seconds.
-        Until another candidate stands by, the leader is not disturbed. `holdfast lead` takes such requests; a program
-        of yours does with `Leadership.on_hand_over`.
+        Two leaders never work at the same time, because the next one is elected only after the current one has
+        resigned. The leader is left alone until another candidate is waiting.
 
-        Raises `AcquireTimeout` if no other candidate, or not the named one, leads after ``timeout_s`` seconds. A leader
-        that is stopping its work by then still resigns, and the candidate that has waited longest follows it.
+        ``to`` names the next leader, by its host or as ``host:pid``. The former leader is asked not to campaign for
+        ``stay_out_s`` seconds. `holdfast lead` responds to such requests; your own programs can do so with
+        `Leadership.on_hand_over`.
+
+        Raises `AcquireTimeout` if no other candidate (or not the one named by ``to``) leads after ``timeout_s``
+        seconds. If the leader has begun to stop its work by then, it still resigns, and the candidate that has
+        waited longest succeeds it.
         """
         return await hand_over.hand_over(self._client.session, self._rules, to, stay_out_s, timeout_s)
 
@@ -112,7 +116,8 @@ class Leadership(LeadershipBase, Lease):
         super().__init__(session, claim_state)
 
     async def update(self, payload: bytes | None = None) -> None:
-        """Publish the texts that were passed to `note`, and a new payload if given.
+        """Publish this leader's progress, as recorded with `note`. If ``payload`` is given, it replaces the data that
+        the leader publishes about itself.
 
         Raises `LeaseLost` or `StaleToken` if this leadership is over.
         """
@@ -129,7 +134,9 @@ class Leadership(LeadershipBase, Lease):
 
     @property
     def can_hand_over(self) -> bool:
-        """Whether the engine can pass on requests to hand over. Without that, `on_hand_over` raises `Unsupported`."""
+        """Whether the engine lets other processes ask this leader to resign. If not,
+        `on_hand_over` raises `Unsupported`.
+        """
         return self._session.engine.capabilities.groups
 
     def on_hand_over(self, callback: Callable[[HandOverRequest], Any]) -> None:

@@ -17,7 +17,7 @@ from .watch import follow
 
 
 class Group:
-    """A named set of live members, made by `Client.group`."""
+    """A named group that processes join, so that others can list which of them are alive. Made by `Client.group`."""
 
     __slots__ = ("_client", "_turnstile")
 
@@ -72,10 +72,12 @@ class Group:
         return follow(session, groups.MemberEvents(session, self._turnstile, threshold), timeout_s)
 
     async def health(self, *, threshold: float = THRESHOLD) -> Health:
-        """Return a view of the members' health, updated in the background until closed.
+        """Return a `Health` object that shows which members of this group are alive. It is updated in the
+        background until you close it.
 
-        ``threshold`` says how unlikely the silence of a member must be to make it a suspect, as in `events`. Raises
-        `Unavailable` if the engine cannot be reached.
+        A member is suspected of having failed if its heartbeats stop for unusually long. ``threshold`` sets how
+        unusual: at the default of 8, only one healthy member in ``10 ** 8`` would be silent for that long (as in
+        `events`). Raises `Unavailable` if the engine cannot be reached.
         """
         health = Health(self._client.session, self._turnstile, threshold)
         await health._open()  # pyright: ignore[reportPrivateUsage]

@@ -13,7 +13,9 @@ from .tasks import AsyncLeaseBase
 
 
 class Lease(AsyncLeaseBase):
-    """A held lock, semaphore permit or group membership. The end of its ``async with`` block releases it."""
+    """A lock, semaphore permit or group membership that this client holds. Leaving its
+    ``async with`` block releases it.
+    """
 
     __slots__ = ()
 
@@ -78,7 +80,8 @@ class StickyLease(StickyBase, Lease):
     __slots__ = ()
 
     async def release(self) -> None:
-        """Let other tasks of this process acquire the lock. Release it at the engine only if other clients wait.
+        """Let other tasks of this process acquire the lock. The process keeps the lock on the server, unless other
+        clients are waiting for it.
 
         A second call does nothing. Raises `LeaseLost` if the lease was lost before.
         """

@@ -44,7 +44,8 @@ class AsyncClientBase(OneInProcess):
         self._hooks = tuple(hooks)
         self._owner = check_name(owner, "client's owner") if owner else None
         self._helper = helper
-        self._again = again  # makes a client like this one in another process
+        # This function creates an equivalent client when this one is pickled and sent to another process.
+        self._again = again
         self._live: dict[Any, Session] = {}
         self._closed = False
         _clients.add(self)
@@ -110,7 +111,9 @@ class AsyncClientBase(OneInProcess):
 
 
 def _running_loop() -> Any:
-    """Return asyncio's running event loop, or the token of trio's running loop."""
+    """Return an object that identifies the running event loop: asyncio's loop itself or, under trio,
+    the current ``TrioToken``.
+    """
     try:
         return asyncio.get_running_loop()
     except RuntimeError:
@@ -121,7 +124,8 @@ def _running_loop() -> Any:
 
 
 _clients: weakref.WeakSet[AsyncClientBase] = weakref.WeakSet()
-_sessions: weakref.WeakSet[Session] = weakref.WeakSet()  # a session can outlive a client that nobody closed
+# Sessions are tracked separately from their clients, because a session can outlive a client that was never closed.
+_sessions: weakref.WeakSet[Session] = weakref.WeakSet()
 # A forked child keeps its parent's sessions here, because deleting them would close the parent's sockets.
 _inherited: list[Session] = []
 

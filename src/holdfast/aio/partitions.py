@@ -23,7 +23,8 @@ from .tasks import new_lock
 
 
 class Partitions:
-    """The partitions of some work, which are divided among the live members. Made by `Client.partitions`.
+    """A workload split into numbered partitions, which are shared out among the live processes that have joined it (its
+    members). Made by `Client.partitions`.
 
     Each partition has at most one owner at a time.
     """
@@ -45,23 +46,25 @@ class Partitions:
         grace_s: float = 0.0,
         revoke_timeout_s: float = REVOKE_TIMEOUT_S,
     ) -> Share:
-        """Become a member, and return the share of partitions that this member owns.
+        """Join the processes (members) that divide these partitions among themselves, and return a `Share` with the
+        partitions that this member owns.
 
         The share changes in the background as members join and leave, until `Share.leave` is called. ``payload`` is
-        shown to all who list the members.
+        visible to anyone who lists the members.
 
-        ``on_assigned(partition, lease)`` is called after this member became the owner of a partition.
-        ``on_revoked(partition)`` is called before a partition goes to another member, or after its lease was lost.
-        The next owner gets the partition when this function returns, and after ``revoke_timeout_s`` seconds at the
-        latest (30 by default); what `PartitionLease.save` writes after that is refused. Callbacks run in parallel, each
-        in a task of its own, but never two at a time for the same partition. They may be coroutine functions.
+        ``on_assigned(partition, lease)`` is called after this member has become the owner of a partition.
+        ``on_revoked(partition)`` is called before a partition goes to another member, or after its lease was lost. The
+        next owner gets the partition when ``on_revoked`` returns, or after ``revoke_timeout_s`` seconds (30 by default)
+        at the latest; later writes by `PartitionLease.save` are refused. Callbacks run in parallel, each in a task of
+        its own, but never two at a time for the same partition. They may be coroutine functions.
 
-        A member with ``weight=2`` gets twice as many partitions as one with ``weight=1``. Partitions that a member
-        gives up go to members of its ``zone`` first. If a member with a ``name`` leaves or dies, its partitions stay
-        without an owner for ``grace_s`` seconds, and it gets them back if it joins under this name meanwhile.
+        A member with ``weight=2`` gets twice as many partitions as one with ``weight=1``. Partitions that a
+        member gives up go to members of its ``zone`` first. If a member with a ``name`` leaves or dies, its
+        partitions stay without an owner for ``grace_s`` seconds, and it gets them back if it rejoins under the
+        same name within that time.
 
         Raises `Misuse` if the other members divide the work into a different number of partitions, or if a live member
-        has this ``name``.
+        already has this ``name``.
         """
         session = self._client.session
 
@@ -147,12 +150,13 @@ class PartitionLease(Lease):
             await cells.put(self._session, await self._open(), checkpoint, [])
 
     async def decline(self, for_s: float | None = None, why: str = "") -> None:
-        """Give up a partition that this member cannot process, so that another member tries.
+        """Give up a partition that this member (process) cannot handle, so that another member can try.
 
-        This member does not get it back for ``for_s`` seconds, by default for as long as it is a member. ``on_revoked``
-        is called as for every partition that moves, and this member gets another one for it. If every member has
-        declined the partition, it has no owner, and a warning is logged. It is offered again after ``for_s``, to new
-        members, and by `Partitions.rebalance`. ``why`` is shown in the history of `Partitions.assignment`.
+        The partition is not assigned to this member again for ``for_s`` seconds, or by default for as long as it stays
+        a member. ``on_revoked`` is called, as for any partition that moves, and this member gets another partition in
+        exchange. If every member has declined the partition, it has no owner, and a warning is logged. It is offered
+        again after ``for_s``, to new members, and by `Partitions.rebalance`. The reason ``why`` is shown in the history
+        of `Partitions.assignment`.
         """
         await self._share.decline(self.partition, for_s, why)
 
@@ -170,7 +174,10 @@ class PartitionLease(Lease):
         self._share.report_load(self.partition, self._claim_state, load)
 
     async def _open(self) -> cells.CellOpening:
-        """Return the cell that stores the checkpoint. The first call opens the cell."""
+        """Return the cell (a value that only the lease's holder may write) that stores this partition's checkpoint.
+
+        The first call opens the cell for writing under this lease.
+        """
         self._session.refuse_fork()
         if self._opened is None:
             self._opened = await cells.open_cell(
@@ -180,7 +187,10 @@ class PartitionLease(Lease):
 
 
 class Share(StaysInProcess):
-    """The partitions of one member, returned by `Partitions.join`. The end of an ``async with`` block gives them up."""
+    """This process's share of the partitions (numbered parts of some work), as returned by `Partitions.join`.
+
+    Leaving an ``async with`` block on this object releases the partitions.
+    """
 
     __slots__ = ("_session", "_share")
 
@@ -213,14 +223,16 @@ class Share(StaysInProcess):
             yield event
 
     async def change_weight(self, weight: int) -> None:
-        """Get more or fewer partitions than before, in comparison to the other members.
+        """Change this member's weight, which decides how many partitions it gets relative to the other members.
 
-        ``weight`` replaces the one that was given to `Partitions.join`. Call this if the load of the members differs.
+        ``weight`` replaces the one that was given to `Partitions.join`. Call this if the members are unevenly loaded.
         """
         await self._share.change_weight(weight)
 
     async def leave(self) -> None:
-        """Give up all partitions and the membership. Return when every ``on_revoked`` callback has returned."""
+        """Give up all partitions that this process owns, and leave the group of processes that share them. Return once
+        every ``on_revoked`` callback has returned.
+        """
         await self._share.leave()
 
     def _until(self, timeout_s: float | None) -> float:

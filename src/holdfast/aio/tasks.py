@@ -24,15 +24,18 @@ class BlockCanceller(Protocol):
     def fire(self) -> None: ...
 
     def disarm(self, error: BaseException | None) -> bool:
-        """Make `fire` do nothing from now on. Return whether `fire` has caused ``error``.
+        """Prevent `fire` from cancelling the task from now on. Return whether ``error`` is a
+        cancellation that `fire` caused.
 
-        ``error`` is the exception with which the block of code ended, or None.
+        ``error`` is the exception with which the guarded block of code ended, or None.
         """
         ...
 
 
 class TaskRuntime(Runtime, Protocol):
-    """The clock, engine calls and background tasks of one event loop or trio run."""
+    """The services that holdfast needs from one asyncio event loop or one ``trio.run``: a clock, requests to the lock
+    server, and background tasks.
+    """
 
     @property
     def block_canceller(self) -> Callable[[], BlockCanceller]: ...
@@ -45,7 +48,7 @@ class TaskRuntime(Runtime, Protocol):
         ...
 
     async def close(self) -> None:
-        """Close the connections to the engine, and cancel all background tasks."""
+        """Close the connections to the engine (the backend that stores the locks), and cancel all background tasks."""
         ...
 
 
@@ -62,9 +65,12 @@ def check_function(function: F) -> F:
     """Return ``function``. Raises `Misuse` unless it is an async function, or a decorator's wrapper of one."""
     inner = inspect.unwrap(function, stop=inspect.iscoroutinefunction)
     is_async = inspect.iscoroutinefunction(inner) or inspect.iscoroutinefunction(type(inner).__call__)
-    # Django's `method_decorator` first decorates a function of its own that is not async, and never calls it.
+    # Make an exception for Django's `method_decorator`, which first applies the decorator to a non-async dummy
+    # function that is never called.
     if not is_async and getattr(function, "__module__", "") != "django.utils.decorators":
-        raise Misuse(f"{function!r} is no async function: use a lock of holdfast.connect() for it")
+        raise Misuse(
+            f"{function!r} is not an async function: decorate it with a blocking lock from holdfast.connect() instead"
+        )
     return function
 
 
@@ -73,7 +79,7 @@ class AsyncLeaseBase(LeaseBase):
 
     __slots__ = ("_canceller",)
 
-    _canceller: BlockCanceller | None  # unset until it is needed
+    _canceller: BlockCanceller | None  # This attribute does not exist until `_cancel_task_on_lost` is first called.
 
     def _cancel_task_on_lost(self) -> None:
         """Cancel the running task if the lease is lost during its ``async with`` block."""

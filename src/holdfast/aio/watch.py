@@ -14,7 +14,8 @@ T = TypeVar("T")
 
 
 async def follow(session: Session, watch: ChangeSource[T], timeout_s: float | None) -> AsyncIterator[T]:
-    """Yield the present state from ``watch``, and the new state after each change.
+    """Yield the current state of whatever ``watch`` observes, such as an election, and then the
+    new state after each change.
 
     The iterator ends when nothing has changed for ``timeout_s`` seconds.
     """

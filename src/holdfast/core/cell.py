@@ -12,7 +12,9 @@ from .session import Session, lost_message
 
 
 class CellOpening:
-    """A stored value that the holder of a lease has opened for writing."""
+    """A client's handle on a cell (a value that only a lease's holder may write) that it has opened for writing, with
+    the cell's last known value and version.
+    """
 
     __slots__ = ("cell", "fence", "max_value_bytes", "pending", "unknown", "value", "version")
 
@@ -22,7 +24,7 @@ class CellOpening:
         self.value = reply.value
         self.version = reply.version
         self.max_value_bytes = max_value_bytes
-        # The request and the value of a write whose reply is still missing.
+        # While a write has not been answered, this holds its request and the value that it writes.
         self.pending: tuple[Request[CellReply], bytes | None] | None = None
         self.unknown = False  # the write in ``pending`` may have been executed, although no reply came
 
@@ -31,7 +33,10 @@ def check_cell(engine: Capabilities, name: str) -> str:
     """Raise `Misuse` if a name is not allowed for a cell (a stored value), else return it."""
     # Raises `Unsupported` if the engine has no cells.
     if not engine.cells:
-        raise Unsupported(f"the {engine.engine} engine has no cells; use another engine for them")
+        raise Unsupported(
+            f"the {engine.engine} engine has no cells (values that only a lock's holder may write); use another "
+            "engine for them"
+        )
     return check_name(name)
 
 
@@ -44,15 +49,16 @@ def entry(key: str, value: bytes, create: bool) -> Change:
 
 
 async def open_cell(session: Session, cell: str, claim_state: ClaimState, give_up_at: float = NEVER_S) -> CellOpening:
-    """Read a cell (a stored value), and let only the holder of this lease write it from now on.
+    """Open a cell (a stored value guarded by a lock): read it, and let only this lease write it from now on.
 
-    Raises `StaleToken` if a newer lease has done so before, `LeaseLost` if this lease has ended, and `Misuse` if the
-    lease is not exclusive or the cell belongs to another lock.
+    ``claim_state`` is the lease. Raises `StaleToken` if a newer lease has already opened the cell, `LeaseLost` if this
+    lease has ended, and `Misuse` if the lease is not exclusive or the cell belongs to another lock.
     """
     if claim_state.claim.weight < claim_state.turnstile.capacity:
         raise Misuse(
-            f"a cell can only be opened under an exclusive lease, but this lease has {claim_state.claim.weight} of "
-            f"{claim_state.turnstile.capacity} permits of {claim_state.turnstile.address}; use a lock for the cell"
+            "a cell can only be opened under an exclusive lease, but this lease holds only "
+            f"{claim_state.claim.weight} of {claim_state.turnstile.capacity} permits of "
+            f"{claim_state.turnstile.address}; use a lock to protect the cell"
         )
     if claim_state.ended:
         raise LeaseLost(lost_message(claim_state))
@@ -61,7 +67,8 @@ async def open_cell(session: Session, cell: str, claim_state: ClaimState, give_u
     reply = await session.call(session.engine.open(cell, fence), give_up_at)
     if reply.foreign:
         raise Misuse(
-            f"the cell {cell!r} belongs to {reply.turnstile}, so it cannot be opened under a lease on {fence.turnstile}"
+            f"the cell {cell!r} belongs to {reply.turnstile}, so it cannot be opened under a lease on "
+            f"{fence.turnstile}: acquire the lock that it belongs to"
         )
     if not reply.accepted:
         raise _stale(cell, fence, reply.token)
@@ -75,17 +82,23 @@ async def put(
     changes: Sequence[Change],
     give_up_at: float = NEVER_S,
 ) -> tuple[bool, ...]:
-    """Write to a stored value that this client has opened for writing."""
-    # The value and the `changes` to its entries are written in one atomic step. If `value` is None, only the entries
-    # change. Raises `StaleToken` if another client may write now, `Unavailable` if nothing was written, and
-    # `OutcomeUnknown` if the write may have been done. Such a write is repeated before the next one, so that it never
-    # overwrites a later value.
+    """Write ``value`` to a cell (a stored value that only a lock's holder may write), and apply ``changes`` to
+    the cell's key-value entries.
+
+    ``opening`` is the handle that the caller got when it opened the cell for writing. Return a bool for each change,
+    which says whether it was applied.
+    """
+    # `value` and the `changes` to the cell's key-value entries are written atomically. If `value` is None, only the
+    # entries change. Raises `StaleToken` if another client has taken over the cell, `Unavailable` if nothing was
+    # written, and `OutcomeUnknown` if the write may or may not have happened. In the last case, the next call retries
+    # that write first, so that it can never overwrite a later value.
     for data in (value, *(change.value for change in changes)):
         if data is not None and not isinstance(data, bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise Misuse(f"a cell stores bytes, not {type(data).__name__}")
         if data is not None and len(data) > opening.max_value_bytes:
             raise Misuse(
-                f"a value of a cell can have at most {opening.max_value_bytes} bytes on this engine, not {len(data)}"
+                f"a value of a cell can have at most {opening.max_value_bytes} bytes on this engine, not "
+                f"{len(data)}; write a smaller value"
             )
     for change in changes:
         check_name(change.key, "key")
@@ -102,8 +115,14 @@ async def _settle(
     value: bytes | None,
     give_up_at: float = NEVER_S,
 ) -> CellReply:
-    """Send a write request for a stored value, and return the reply. Raises `StaleToken` if the write was refused."""
-    # If no reply comes, the next write has to repeat this one first.
+    """Send ``request``, which writes ``value`` to a cell, and return the reply. A cell is a stored value that only
+    a lock's holder may write.
+
+    ``opening`` is this client's handle on the cell. It is updated with the cell's new version and value. Raises
+    `StaleToken` if the write was refused.
+    """
+    # Remember this write as pending. If no reply arrives, its outcome is unknown, and it must be
+    # resent before the next write.
     opening.pending = request, value
     try:
         reply = await session.call(request, give_up_at, opening)
@@ -112,10 +131,11 @@ async def _settle(
             opening.pending = None
         elif isinstance(error, Unavailable):
             raise OutcomeUnknown(
-                f"the write to the cell {opening.cell!r} may or may not have been done: {error}"
+                f"the write to the cell {opening.cell!r} was not confirmed, so it may or may not have been "
+                f"done: {error}"
             ) from error
         raise
-    except BaseException:  # the call was interrupted, but the write may have been executed
+    except BaseException:  # The call was interrupted, so it is unknown whether the server executed the write.
         opening.unknown = True
         raise
     unknown = opening.unknown
@@ -137,7 +157,9 @@ async def read(
 
 
 async def read_own(session: Session, opening: CellOpening, keys: Sequence[str] | None) -> CellSnapshot:
-    """Return entries of a cell (a stored value) that this client has opened for writing."""
+    """Read the entries named by ``keys`` from a cell (a stored value with keyed entries) that this
+    client has opened for writing.
+    """
     # Raises `StaleToken` if the cell has been opened again since. If `keys` is None, all entries are returned.
     if opening.pending is not None:
         await _settle(session, opening, *opening.pending)

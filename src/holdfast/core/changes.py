@@ -22,10 +22,10 @@ class ChangeStep(NamedTuple):
 
 
 class FailoverChange(NamedTuple):
-    """A change of the leader of an election, or of the processes that own partitions."""
+    """A history entry that describes one failover: a new leader of an election, or new owners of partitions."""
 
-    # `what` and `why` describe it in a line of text each. `by` names the process that made the change. `steps` are in
-    # the order in which they happened.
+    # `what` says what changed and `why` gives the reason, each in one line of text. `by` names the process that made
+    # the change. `steps` lists the stages of the change in chronological order.
 
     what: str
     why: str
@@ -39,12 +39,16 @@ class FailoverChange(NamedTuple):
 
 
 def dump(changes: Sequence[FailoverChange]) -> list[Any]:
-    """Encode the last changes of a failover history as JSON lists."""
+    """Convert the most recent entries of a failover history (changes of a leader, or of the owners of partitions) to
+    lists that can be stored as JSON.
+    """
     return [
         [one.what, one.why, one.by, [[step.what, round(step.at, 3)] for step in one.steps]] for one in changes[-KEPT:]
     ]
 
 
 def load(data: Sequence[Any]) -> list[FailoverChange]:
-    """Decode the changes of a failover history from JSON lists."""
+    """Decode a history of failovers (changes of a leader or of partition owners) from its
+    JSON form, a list of lists.
+    """
     return [FailoverChange(what, why, by, tuple(ChangeStep(*step) for step in steps)) for what, why, by, steps in data]

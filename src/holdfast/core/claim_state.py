@@ -28,15 +28,17 @@ UnderWay = Literal["", "renewal", "release"]
 
 
 class ClaimObserver(Protocol):
-    """An object that decides when to release a lease that other clients want."""
+    """An observer of one lease. It is told when other clients wait for the lock, and decides when to release it."""
 
     # Any thread may call its methods.
 
     def on_wanted(self, claim_state: ClaimState) -> None:
-        """Called when another client waits for the lock."""
+        """Handle the notification that another client is waiting for the lock that this client holds."""
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Return whether to release the lease now, because other clients wait for it."""
+        """Return whether this client should now release the lease of ``claim_state``, for which
+        other clients are waiting.
+        """
         ...
 
     def on_ended(self, claim_state: ClaimState) -> None:
@@ -90,23 +92,27 @@ class ClaimState:
         self.renews = renews
         self.max_hold_s = max_hold_s
         self.token = 0
-        # The waiting thread or task sets this when it learns that it has the lock.
+        # Whether the lock was granted. The waiting thread or task sets this itself when it finds out.
         self.admitted = False
-        self.wanted = False  # other clients wait for the lock that this claim holds
-        self.unknown = False  # a request for this claim was not answered, but may have been executed
-        self.renewing = False  # a request to renew this claim may be on its way
+        self.wanted = False  # other clients are waiting for the lock that this client holds
+        self.unknown = False  # a request about this lock got no reply, so the server may or may not have executed it
+        self.renewing = False  # whether a request to renew this lease may be in flight
         self.unsure = False  # the last renewal failed
         self.ends_when_unsure = False  # whether a failed renewal ends the lease before its deadline
-        self.ended = ""  # "released", "lost", "given up" or "detached"
+        self.ended = ""  # How the lease ended: "released", "lost", "given up" or "detached". It is empty until then.
         self.why = ""
-        self.first_sent: float | None = None  # when this claim was first requested; None if nothing is left to release
-        self.deadline = NEVER_S  # when the lease expires; `NEVER_S` until the engine has confirmed the lease
-        # Returns the deadline after renewals by a second process.
+        # The time at which this lock request was first sent to the engine, or None if there
+        # is nothing there to release.
+        self.first_sent: float | None = None
+        self.deadline = NEVER_S  # when the lease expires; infinity (`NEVER_S`) until the engine confirms it
+        # If a helper process also renews this lease, this function returns the expiry time that
+        # its renewals have reached.
         self.helper_deadline: Callable[[], float] | None = None
         self.due = NEVER_S
-        self.check_at = NEVER_S  # when this client asks the engine whether it has the lock by now
+        # While the client waits for the lock, this is when it next asks the engine whether it has been granted.
+        self.check_at = NEVER_S
         self.hold_until = NEVER_S
-        self.release_at = NEVER_S  # when to ask ``observer`` whether to release the lock
+        self.release_at = NEVER_S  # when to ask `observer` whether the lock may be released
         self.scheduled_at = NEVER_S
         self.under_way: UnderWay = ""
         self.observer: ClaimObserver | None = None
@@ -117,11 +123,14 @@ class ClaimState:
         self.end_mailboxes: list[Mailbox] = []
 
     def acknowledge(self, sent: float, status: ClaimStatus, renew_share: float = 1 / 3) -> None:
-        """Update a lease from the reply of the server, and plan its next renewal."""
+        """Record the server's reply to a lock request or renewal: update the lease's deadline, and
+        schedule the next renewal.
+        """
         # `sent` is the time at which the request was sent. `renew_share` is the part of the lease's length after which
         # the lease is renewed.
         ttl_s = self.claim.ttl_s
-        # A late reply may describe the time before this client got the lock. It has no token, so keep the known one.
+        # Keep the known fencing token if the reply has none. That happens with a delayed reply from
+        # before this client got the lock.
         if status.token:
             self.token = status.token
         self.deadline = sent + trusted_s(ttl_s)
@@ -139,7 +148,7 @@ class ClaimState:
         """Return whether the lease has expired."""
         if now < self.deadline:
             return False
-        # A second process may have renewed the lease.
+        # If a helper process renews this client's leases, it may have extended the deadline in the meantime.
         if self.helper_deadline is not None:
             self.deadline = max(self.deadline, self.helper_deadline())
         return now >= self.deadline

@@ -36,7 +36,7 @@ NOTED_CHARACTERS = 200
 
 @dataclass(frozen=True, slots=True)
 class ElectionRules:
-    """The settings of an election."""
+    """The settings of a leader election, such as its queue of candidates and the length of the leader's lease."""
 
     turnstile: Turnstile
     ttl_s: float
@@ -45,13 +45,12 @@ class ElectionRules:
 
 @dataclass(frozen=True, slots=True)
 class Leader:
-    """The process that leads an election now.
+    """The current leader of an election.
 
-    ``id`` is unique to this leadership, and ``owner`` names the leader's process. Each leader has a higher ``token``
-    than those before it. ``since`` is the time at which it began to lead, in seconds since 1970 by the leader's clock.
-    ``age_s`` is how long it has led, by this machine's clock. ``since`` and ``age_s`` are None until the leader has
-    written its record.
-    ``state`` is the text that the leader published last by `Leadership.note`.
+    ``id`` is unique to this term of leadership, and ``owner`` names the leader's process. ``token`` is a fencing token,
+    higher than that of every earlier leader. ``since`` is when it began to lead, in seconds since 1970 by the leader's
+    clock. ``age_s`` is how long it has led, by this machine's clock. Both are None until the new leader has stored its
+    start time on the engine. ``state`` is the text that the leader last published with `Leadership.note`.
     """
 
     id: str
@@ -71,7 +70,7 @@ class Predecessor(NamedTuple):
 
 
 class Candidate(NamedTuple):
-    """A process that waits to be elected as the leader."""
+    """A candidate in a leader election: a process that is waiting to become the leader."""
 
     # Once it leads, its `Leader` has the same `id`, `owner` and `payload`.
 
@@ -97,15 +96,17 @@ def rules(engine: Capabilities, name: str, ttl_s: float | None, on_unsure: OnUns
     return ElectionRules(election_turnstile(engine, name), ttl_of(engine, ttl_s), on_unsure)
 
 
-# -- leading
+# The following code is used by candidates and by the elected leader.
 
 
 class _AnotherIsNamed(HoldfastError):
-    """Makes a candidate give up its turn, because a request to hand over names another one."""
+    """Raised in a candidate that has just won an election but must step aside, because a user has asked for the
+    leadership to go to a different candidate.
+    """
 
 
 class Candidacy:
-    """A process's attempt to become the leader of an election."""
+    """The state of one process's candidacy in an election, from waiting to be elected to the end of its leadership."""
 
     def __init__(self, payload: bytes) -> None:
         self.payload = payload
@@ -116,14 +117,16 @@ class Candidacy:
         self._steps: list[ChangeStep] = []
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
-        """Wait until this process is elected, and publish that it leads.
+        """Wait until this process wins the election, and then store a record that announces it as the leader.
 
-        Raises `LeaseLost` if the lease expires first.
+        Raises `LeaseLost` if its lease expires before the record is written.
         """
         await QUEUE.take(session, claim_state, deadline)
         admitted_at = session.runtime.wall()
         if await is_another_named(session, claim_state.turnstile, deadline):
-            raise _AnotherIsNamed("this candidate gave up its turn")
+            raise _AnotherIsNamed(
+                "this candidate gave up its turn to lead, because another candidate was requested as the next leader"
+            )
         try:
             self._opening = await cells.open_cell(session, claim_state.turnstile.address, claim_state, deadline)
             before = LeadershipRecord.load(self._opening.value)
@@ -133,7 +136,7 @@ class Candidacy:
             self.note("leads", "", leads_at)
             await cells.put(session, self._opening, self._record_at(leads_at), (), deadline)
         except OutcomeUnknown as error:
-            raise Unavailable(f"this candidate could not publish that it leads: {error}") from error
+            raise Unavailable(f"this candidate was elected, but could not publish that it leads: {error}") from error
         except StaleToken:
             raise LeaseLost(
                 lost_message(
@@ -142,14 +145,20 @@ class Candidacy:
             ) from None
 
     def note(self, step: str, state: str, at: float) -> None:
-        """Remember a text about what this leader has done, to publish it later."""
-        # Any thread may call this.
+        """Record this leader's progress, to be published with its next status update.
+
+        ``step`` describes something that the leader completed at the time ``at``, and ``state`` is its new
+        state. Either may be empty.
+        """
+        # This method may be called from any thread.
         if step and len(self._steps) < changes.KEPT:
             self._steps.append(ChangeStep(step[:NOTED_CHARACTERS], at))
         self._state = state[:NOTED_CHARACTERS] or self._state
 
     def _record_at(self, at: float, **changes: Any) -> bytes:
-        """Return the information that this leader publishes about itself, as bytes."""
+        """Serialize the record that the leader of an election stores about itself, with the timestamp ``at`` and with
+        the fields in ``changes`` replaced.
+        """
         fields = {"at": at, "payload": self.payload, "state": self._state, **changes}
         return self._record.with_steps(self._steps)._replace(**fields).dump()
 
@@ -198,10 +207,11 @@ def candidate(session: Session, rules: ElectionRules, payload: bytes) -> ClaimSt
 
 
 async def campaign(session: Session, claim_state: ClaimState, term: Candidacy, timeout_s: float | None) -> bool:
-    """Wait until this process leads the election, and return True. If that fails, it leaves the queue of candidates.
+    """Wait until this process is elected leader, and return True. If that fails, leave the queue of candidates.
 
-    Return False if it gave up its turn for a candidate that a request to hand over names. The caller then campaigns
-    again with a new claim, since a delayed request to leave the queue could still remove the old one.
+    Return False if this process stepped aside because a hand-over request names another candidate as the next leader.
+    The caller must then campaign again with a new claim (entry in the queue), because a delayed request to leave the
+    queue could still remove the old one.
     """
     try:
         await leases.acquire(session, claim_state, term, timeout_s)
@@ -211,7 +221,7 @@ async def campaign(session: Session, claim_state: ClaimState, term: Candidacy, t
 
 
 class LeadershipBase(LeaseBase):
-    """The leadership of an election, held by this process."""
+    """The base class of the lease that a process holds while it is the leader of an election."""
 
     __slots__ = ()
 
@@ -236,18 +246,19 @@ class LeadershipBase(LeaseBase):
         return self._term.predecessor
 
     def note(self, step: str = "", *, state: str = "") -> None:
-        """Record a text about what this leader has just done, for the history of the election.
+        """Record a ``step`` that this leader has just completed, or its new ``state``, as free text for
+        observers of the election.
 
         This does no I/O: the next `update` or `resign` publishes the texts. The first 20 steps appear in
         `Election.history`, and the state in `Leader`. An empty text changes nothing. Raises `Misuse` for the state
         "resigned", which only `resign` may set.
         """
         if state == RESIGNED:
-            raise Misuse(f"the state {RESIGNED!r} is reserved for resign(); note another state")
+            raise Misuse(f"the leader's state {RESIGNED!r} is reserved for resign(); pass a different state to note()")
         self._term.note(step, state, self._session.runtime.wall())
 
 
-# -- watching
+# The following code lets any client observe an election without taking part in it.
 
 
 async def leader(session: Session, rules: ElectionRules, timeout_s: float | None = None) -> Leader | None:
@@ -274,12 +285,15 @@ def watch(session: Session, rules: ElectionRules) -> Watch[Leader | None]:
 
 
 async def _look(session: Session, turnstile: Turnstile, give_up_at: float = NEVER_S) -> tuple[Leader | None, float]:
-    # Read the record first: the queue, which is read afterwards, then shows whether its writer still leads.
+    # Read the stored description of the leader before the election's queue, so that the queue shows whether the process
+    # that wrote the description still leads.
     record = LeadershipRecord.load((await cells.read(session, turnstile.address, (), True, give_up_at)).value)
     snapshot = await session.call(session.engine.look(turnstile), give_up_at)
     end_s = min((claim.remaining_s for claim in snapshot.claims), default=NEVER_S)
     for claim in snapshot.admitted:
-        if record is None or record.token != claim.token:  # the record may still be that of the former leader
+        if record is None or record.token != claim.token:
+            # A new leader may not have written its record yet, so the stored record may be missing or
+            # describe the previous leader.
             return Leader(claim.id, claim.owner, claim.payload, claim.token), end_s
         age_s = max(0.0, session.runtime.wall() - record.since)
         return Leader(claim.id, claim.owner, record.payload, claim.token, record.since, age_s, record.state), end_s

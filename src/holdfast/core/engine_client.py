@@ -24,13 +24,15 @@ REQUESTS_AT_ONCE = 512
 
 
 class OutcomeTracker(Protocol):
-    """Remembers whether a request without a reply may have been executed."""
+    """An object whose ``unknown`` flag is set when a request got no reply, and so may or may not have been executed."""
 
     unknown: bool
 
 
 class EngineClient:
-    """Sends one client's requests to its engine, and receives the engine's notifications about locks."""
+    """The part of a client that talks to its engine (the backend that stores the locks): it sends requests and receives
+    notifications about locks.
+    """
 
     # A request that fails is repeated for up to `patience_s` seconds. This is safe because the engine recognises a
     # repeated request by its id.
@@ -42,10 +44,11 @@ class EngineClient:
         self.renewer = Renewer(engine, runtime, patience_s=patience_s)
         self.claim_states = self.renewer.claim_states
         self.mutex = runtime.mutex()
-        # Maps the address of a lock's queue to the mailboxes that get its notifications. Changes need ``mutex``.
+        # Maps the address of each watched lock to the mailboxes (in-process message queues) that receive its
+        # notifications. Hold ``mutex`` to modify it.
         self.watchers: dict[str, dict[int, Mailbox]] = {}
         self.listening = False  # whether the engine notifies this client, and no notification was missed
-        self.abandoned = ""  # in a forked child: why the child may not use its parent's leases
+        self.abandoned = ""  # Set only in a forked child, to the reason why it may not use its parent's leases.
 
     def refuse_fork(self) -> None:
         """Raise `LeaseLost` in a forked child process, which may not use the leases of its parent."""
@@ -61,13 +64,14 @@ class EngineClient:
         self.refuse_fork()
         raise Misuse("this client was closed: make a new one by connect()")
 
-    # -- requests
+    # The following methods send requests to the server, and retry them if they fail.
 
     def call(
         self, request: Request[T], give_up_at: float = NEVER_S, tracker: OutcomeTracker | None = None
     ) -> Coroutine[Any, Any, T]:
         """Send a request to the engine, and return the reply."""
-        # A failed request is repeated. Raises `Unavailable` when the time for that is over.
+        # A failed request is retried for up to `patience_s` seconds, or until `give_up_at`. After
+        # that, `Unavailable` is raised.
         self.refuse_fork()
         return self.retry(request.op, partial(self.runtime.call, request), give_up_at, tracker)
 
@@ -78,13 +82,15 @@ class EngineClient:
         give_up_at: float = NEVER_S,
         tracker: OutcomeTracker | None = None,
     ) -> T:
-        """Call the function ``attempt`` until it succeeds, and return its result.
+        """Call ``attempt``, which sends one request to the engine, until it succeeds, and return its result.
 
-        Raises `Unavailable` if it does not succeed in time.
+        ``operation`` names the request in error messages. ``tracker`` records whether an attempt got no reply. Raises
+        `Unavailable` if no attempt succeeds within ``patience_s`` seconds and before the time ``give_up_at``.
         """
         started = self.runtime.now()
         try:
-            # Use only half of the time. If this connection is dead, the other half is left for a new one.
+            # Give the first attempt only half of the timeout. If its connection is dead, the other half is left for a
+            # retry on a new connection.
             return await attempt(max(min(self.patience_s, give_up_at - started) / 2, LEAST_TRY_S))
         except (OutcomeUnknown, Unavailable) as error:
             return await self.try_again(operation, attempt, started, give_up_at, tracker, error)
@@ -98,7 +104,11 @@ class EngineClient:
         tracker: OutcomeTracker | None,
         error: Exception,
     ) -> T:
-        """Repeat a request that has failed, and return its result."""
+        """Retry a request that has just failed with ``error``, with exponential backoff, and return its result.
+
+        ``attempt`` sends the request once, and takes a timeout. Raises `Unavailable` at the time ``give_up_at``, or
+        ``patience_s`` seconds after ``started`` if that is earlier.
+        """
         give_up_at = min(started + self.patience_s, give_up_at)
         attempts = 1
         while True:
@@ -109,7 +119,7 @@ class EngineClient:
             if now >= give_up_at:
                 engine = self.engine.capabilities.engine
                 tried = f"tried {attempts} times in {now - started:.1f} s"
-                raise Unavailable(f"{engine} did not serve {operation} ({tried}): {error}") from error
+                raise Unavailable(f"{engine} did not serve the {operation} request ({tried}): {error}") from error
             pause_s = min(1.0, 0.01 * 2**attempts) * (0.5 + self.runtime.random() / 2)
             await self.runtime.sleep(min(pause_s, give_up_at - now))
             attempts += 1
@@ -125,7 +135,8 @@ class EngineClient:
         results: list[T] = []
         for start in range(0, len(requests), REQUESTS_AT_ONCE):
             batch = requests[start : start + REQUESTS_AT_ONCE]
-            # Use only half of a limited time, so that requests that fail can be repeated.
+            # Give this batch at most half of the time until the deadline, so that there is time
+            # left to retry failed requests.
             timeout_s = max(LEAST_TRY_S, min(self.patience_s, (give_up_at - self.runtime.now()) / 2))
             replies = await self.runtime.call_many(batch, timeout_s)
             for request, reply in zip(batch, replies, strict=True):
@@ -137,12 +148,14 @@ class EngineClient:
                     results.append(reply)
         return results
 
-    # -- signals
+    # The following methods handle the notifications that the engine sends about locks.
 
     async def listen(self, give_up_at: float = NEVER_S) -> bool:
-        """Ask the engine to notify this client of changes to its locks. Raises `Unavailable`."""
-        # Returns False if the engine does so already. If the result is True, the client may have missed changes, so the
-        # caller has to ask the engine for the present state.
+        """Subscribe to the engine's notifications about this client's locks. Raises `Unavailable` if
+        the engine cannot be reached.
+        """
+        # Returns False if notifications were already enabled. Returns True if they were enabled just now: the client
+        # may then have missed changes, so the caller must ask the engine for the current state.
         runtime = self.runtime
         new = await self.retry("signals", partial(runtime.listen, self.deliver, self.resync), give_up_at)
         self.listening = True
@@ -150,7 +163,8 @@ class EngineClient:
 
     async def watch(self, turnstile: Turnstile, mailbox: Mailbox) -> None:
         """Start to notify this client whenever another client joins or leaves the queue of a lock."""
-        # Only a queue with `announces=True` can be watched. Raises `Unavailable`.
+        # The lock's queue must have been created with `announces=True`, which makes the engine report such
+        # changes. Raises `Unavailable`.
         await self.listen()
         with self.mutex:
             self.watchers.setdefault(turnstile.address, {})[id(mailbox)] = mailbox
@@ -162,7 +176,7 @@ class EngineClient:
 
     async def unwatch(self, turnstile: Turnstile, mailbox: Mailbox) -> None:
         """Stop notifying this client when others join or leave the queue of a lock."""
-        # If the engine cannot be reached, it goes on sending them, and they are ignored.
+        # If the request to unsubscribe fails, the engine keeps sending notifications, and this client ignores them.
         address = turnstile.address
         with self.mutex:
             mailboxes = self.watchers.get(address)
@@ -203,7 +217,7 @@ class EngineClient:
             if not claim_state.admitted and claim_state.deadline < NEVER_S:
                 claim_state.check_at = now
             elif claim_state.observer is not None:
-                # Renew the lease now, because only the reply tells whether other clients want it.
+                # Renew the lease now, because only the reply to a renewal tells whether other clients want the lock.
                 claim_state.due = min(claim_state.due, now)
             else:
                 continue

@@ -11,6 +11,7 @@ async def remove_claim(session: Session, turnstile: Turnstile, claim_id: str) ->
 
     Raises `Unavailable` if the engine does not answer.
     """
-    # The second call leaves a tombstone, which tells the owner that it lost the claim.
+    # The first `leave` request removes the client from the queue. The second one stores a tombstone (a record of the
+    # removal), which tells that client that it has lost its place.
     for tombstone in (False, True):
         await session.call(session.engine.leave(turnstile, claim_id, tombstone))

@@ -46,7 +46,7 @@ class HandOverRequest(NamedTuple):
     stay_out_s: float
 
 
-# -- the leader
+# The following code runs in the current leader, and receives requests to resign.
 
 
 def call_on_request(session: Session, claim_state: ClaimState, callback: Callable[[HandOverRequest], Any]) -> None:
@@ -57,7 +57,9 @@ def call_on_request(session: Session, claim_state: ClaimState, callback: Callabl
 
 
 class _WatchEnder:
-    """A mailbox that ends a watch when it gets a signal."""
+    """A listener that stops ``watch`` as soon as any notification is posted to it. It is used to stop watching for
+    requests to resign once the leader's lease has ended.
+    """
 
     def __init__(self, watch: Watch[Any]) -> None:
         self._watch = watch
@@ -69,7 +71,7 @@ class _WatchEnder:
 async def _wait_for_request(
     session: Session, turnstile: Turnstile, claim_state: ClaimState, callback: Callable[[HandOverRequest], Any]
 ) -> None:
-    """Wait until another process asks this leader to resign, and then call a function."""
+    """Wait until another process asks this leader to resign, and then call ``callback`` with that request."""
 
     async def read() -> tuple[HandOverRequest | None, float]:
         for request in await read_requests(session, claim_state.turnstile):
@@ -86,7 +88,11 @@ async def _wait_for_request(
                 found = await watch.next_change()
             except HoldfastError as error:
                 if not session.renewer.closing:
-                    log.warning("cannot see requests to hand over %s: %s", claim_state.turnstile.address, error)
+                    log.warning(
+                        "cannot check whether another process has asked this leader of %s to hand over: %s",
+                        claim_state.turnstile.address,
+                        error,
+                    )
                     await session.runtime.sleep(RETRY_S)
                 continue
             if found is not None and found[0] is not None and not claim_state.ended:
@@ -98,20 +104,22 @@ async def _wait_for_request(
         await watch.stop()
 
 
-# -- the process that asks
+# The code below runs in the process that asks the leader to resign.
 
 
 async def hand_over(
     session: Session, rules: ElectionRules, to: str | None, stay_out_s: float, timeout_s: float | None
 ) -> Leader:
-    """Ask the leader of an election to resign, and return the next leader once it leads.
+    """Ask the leader of an election to resign, and return the next leader once it has taken over.
 
-    ``to`` names the candidate that shall lead next; the candidates before it queue again. If another one leads
-    all the same, it is asked to hand over, too. Raises `AcquireTimeout` if the wanted candidate does not lead in time.
-    The request is withdrawn then.
+    If ``to`` names the candidate that should lead next, the candidates ahead of it move to the end of the queue. If a
+    different candidate is elected anyway, it is asked to resign too. If the wanted candidate does not take over in
+    time, the request is withdrawn and `AcquireTimeout` is raised.
     """
     if to is not None and not to:
-        raise Misuse("to must name a candidate: its host, or host:pid as Election.candidates() shows it")
+        raise Misuse(
+            "the argument to must name a candidate: give its host, or host:pid as Election.candidates() shows it"
+        )
     if not 0 <= stay_out_s < math.inf:
         raise Misuse(f"stay_out_s must be 0 seconds or more and finite, not {shown(stay_out_s)}")
     give_up_at = deadline(session.runtime, timeout_s)
@@ -123,10 +131,11 @@ async def hand_over(
 
 
 class _QueueState(NamedTuple):
-    """The leader of an election, and the owners of the waiting candidates by their ids, in order.
+    """A snapshot of an election: its leader, and the candidates that are waiting to lead.
 
-    ``began`` is whether the leader has published that it leads. ``asked`` is the id of the leader for which this
-    process has a request on the engine, or empty.
+    ``waiting`` maps each candidate's id to the name of its process, in queue order. ``began`` says whether the
+    leader has announced its leadership. ``asked`` is the id of the leader that this process is currently
+    asking to resign, or empty.
     """
 
     leader: Leader | None
@@ -144,13 +153,17 @@ class _Asking:
         self._requests = requests_turnstile(session.engine.capabilities, rules.turnstile)
         self._to = to
         self._stay_out_s = stay_out_s
-        self._former: Leader | None = None  # the leader at the first look
-        self._rivals: set[str] = set()  # the ids of the candidates that waited behind that leader
-        self._asked = ""  # the id of the leader that ``_request`` is for
+        self._former: Leader | None = None  # the leader at the time when this hand-over began
+        # These are the ids of the candidates that were seen waiting while the original leader was still leading.
+        self._rivals: set[str] = set()
+        self._asked = ""  # the id of the leader that has been asked to resign
         self._request: ClaimState | None = None
 
     async def wait(self, until: float) -> Leader:
-        """Ask the leader to resign as soon as another candidate can follow, and return the next leader."""
+        """Ask the leader to resign as soon as another candidate is ready to take over, then wait for the new leader.
+
+        Returns the new leader. Raises `AcquireTimeout` if there is none by the time ``until``.
+        """
         watch = Watch(self._session, self._rules.turnstile, self._look)
         seen: _QueueState | None = None
         try:
@@ -174,23 +187,31 @@ class _Asking:
         raise AcquireTimeout(self._why_not(seen))
 
     async def withdraw(self) -> None:
-        """Withdraw the request to the leader to resign."""
+        """Withdraw this client's request that the leader resign, if it has made one."""
         if self._request is not None:
             request, self._request = self._request, None
             with contextlib.suppress(LeaseLost):
                 await self._session.release(request)
 
     def _is_wanted(self, leader: Leader) -> bool:
-        """Return whether this leader is the named one or, if none was named, another one than at first."""
+        """Return whether ``leader`` is an acceptable result of this request to hand over the leadership.
+
+        If the request names a successor, only that one is acceptable. Otherwise anyone but the former leader is.
+        """
         return not self._is_former(leader) if self._to is None else is_named(self._to, leader.owner)
 
     def _is_former(self, leader: Leader) -> bool:
-        """Return whether this is the process that led at first. It may have resigned and been elected again."""
-        # Several candidates may have the same owner, such as the threads of one process.
+        """Return whether ``leader`` is the same process that was leading when this hand-over began. It may have
+        resigned and been elected again since.
+        """
+        # The owner name is not enough to tell, because several candidates may share it, such as the threads of one
+        # process. So rule out the candidates that waited behind the original leader.
         return self._former is not None and leader.owner == self._former.owner and leader.id not in self._rivals
 
     def _can_follow(self, seen: _QueueState) -> bool:
-        """Return whether a candidate waits that may be the next leader."""
+        """Return whether the election has a waiting candidate that could succeed the current leader. If a particular
+        successor was requested, only that one counts.
+        """
         return any(self._to is None or is_named(self._to, owner) for owner in seen.waiting.values())
 
     async def _look(self) -> tuple[_QueueState, float]:
@@ -199,15 +220,19 @@ class _Asking:
         end_s = min((claim.remaining_s for claim in snapshot.claims), default=NEVER_S)
         began = leader is not None and leader.since is not None
         if leader is not None and not began:
-            end_s = min(end_s, BEGINNING_S)  # no signal comes when the leader writes its record
-        # A request ends with its lease, for example during an outage of the engine. It is made again then.
+            # A newly elected leader still has to record that it has started. That step sends no
+            # notification, so poll again soon.
+            end_s = min(end_s, BEGINNING_S)
+        # The request for the leader to resign has a lease, which can expire, for example during a server outage. Treat
+        # an expired request as not made, so that it is sent again.
         asked = "" if self._request is None or self._request.ended else self._asked
         return _QueueState(leader, began, {claim.id: claim.owner for claim in snapshot.waiting}, asked), end_s
 
     async def _ask(self, leader: Leader) -> None:
         await self.withdraw()
         session = self._session
-        # If the named candidate was not ready in time, a third one leads now. It may stand by again at once.
+        # Only the original leader is made to wait before it campaigns again. `leader` may be a third candidate, which
+        # was elected because the requested successor was not ready in time.
         stay_out_s = self._stay_out_s if self._is_former(leader) else 0.0
         payload = StoredRequest(session.owner, leader.id, self._to, stay_out_s).dump()
         self._request = group.new_member(session, self._requests, payload, None)

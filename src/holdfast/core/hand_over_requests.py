@@ -16,10 +16,10 @@ from .session import Session
 
 
 class StoredRequest(NamedTuple):
-    """A request to hand over, as it is stored on the engine.
+    """A request that the leader of an election resign in favour of another candidate, as stored on the engine.
 
-    ``owner`` is the process that asks, and ``leader`` the id of the leader that is asked. ``to`` names the candidate
-    that shall lead next, or is None if any may.
+    ``owner`` is the process that made the request, and ``leader`` is the id of the leader that should resign. ``to``
+    names the candidate that should lead next, or is None if any may.
     """
 
     owner: str
@@ -28,19 +28,29 @@ class StoredRequest(NamedTuple):
     stay_out_s: float
 
     def dump(self) -> bytes:
-        """Encode the request as the payload of a claim, which has the owner already."""
+        """Encode this request for a change of leader as JSON. ``owner`` is left out, because the queue entry that
+        carries the JSON already records it.
+        """
         return json.dumps({"leader": self.leader, "to": self.to, "stay_out_s": self.stay_out_s}).encode()
 
 
 def requests_turnstile(engine: Capabilities, elected: Turnstile) -> Turnstile:
-    """Return the queue with the requests to hand over an election. Raises `Unsupported` if the engine has none."""
+    """Return the turnstile (a named queue on the engine) that holds requests for the leader of the
+    election ``elected`` to resign.
+
+    Raises `Unsupported` if the engine does not support such requests.
+    """
     if not engine.groups:
-        raise Unsupported(f"the {engine.engine} engine has no groups, so a leader on it cannot be asked to hand over")
+        raise Unsupported(
+            f"the {engine.engine} engine has no groups, which are needed to ask a leader to hand over its leadership"
+        )
     return Turnstile("handover", elected.name, UNBOUNDED, announces=True)
 
 
 async def read_requests(session: Session, elected: Turnstile, give_up_at: float = NEVER_S) -> list[StoredRequest]:
-    """Return the requests to hand over an election, the oldest first. Requests that cannot be parsed are left out."""
+    """Return the pending requests that ask the leader of the election ``elected`` to resign, oldest first. Requests
+    that cannot be parsed are left out.
+    """
     look = session.engine.look(requests_turnstile(session.engine.capabilities, elected))
     found: list[StoredRequest] = []
     for claim in (await session.call(look, give_up_at)).claims:
@@ -51,9 +61,11 @@ async def read_requests(session: Session, elected: Turnstile, give_up_at: float 
 
 
 async def is_another_named(session: Session, elected: Turnstile, give_up_at: float) -> bool:
-    """Return whether a request names a waiting candidate as the next leader, so that this process must not lead.
+    """Return whether a hand-over request names another waiting candidate as the next leader of the election
+    ``elected``. If so, this process must not lead.
 
-    If requests name different candidates, the oldest one counts. So two candidates never wait for each other.
+    If several requests name different candidates, the oldest request wins, so that two candidates
+    never wait for each other.
     """
     if not session.engine.capabilities.groups:
         return False
@@ -70,5 +82,7 @@ async def is_another_named(session: Session, elected: Turnstile, give_up_at: flo
 
 
 def is_named(name: str, owner: str) -> bool:
-    """Return whether ``name`` is the name of a candidate or of its host."""
+    """Return whether ``name`` refers to the election candidate ``owner``, either by its full name or by its host name
+    (the part before the last colon).
+    """
     return name in (owner, owner.rpartition(":")[0])

@@ -24,7 +24,8 @@ REMEMBERED = 16
 class Acquisition:
     """One successful acquire of a lock by a thread or task."""
 
-    # `block` is the lock object if its `with` block acquired the lock, or else None.
+    # If the lock was acquired by a `with` statement, `block` is the lock object of that statement. After a
+    # plain `acquire`, it is None.
 
     __slots__ = ("block", "lease")
 
@@ -34,7 +35,7 @@ class Acquisition:
 
 
 class UnscopedAcquisition(Acquisition):
-    """One acquire of a lock outside of any ``with`` block."""
+    """The record of a lock that was acquired by calling ``acquire()``, rather than by entering a ``with`` block."""
 
     __slots__ = ("claim_state", "holder", "key")
 
@@ -46,7 +47,9 @@ class UnscopedAcquisition(Acquisition):
         self.claim_state = lease._claim_state
 
     def post(self, signal: Signal) -> None:
-        """Forget this lock if its lease has ended."""
+        """Receive a notification about this lock. If its lease has ended, stop counting the lock as held by the
+        thread or task that acquired it.
+        """
         if self.claim_state.ended:
             self.holder.forget(self)
 
@@ -57,12 +60,17 @@ class LeaseHolder:
     __slots__ = ("_everyone", "_mutex", "ended", "held", "is_gone", "local_values")
 
     def __init__(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
-        self.held: dict[str, list[Acquisition]] = {}  # maps a lock to its acquisitions, the latest last
-        self.ended: dict[str, Any] = {}  # maps a lock to its lease if that was lost, or to None if it was released
+        # Maps a lock's key to the unreleased acquisitions of that lock, oldest first.
+        self.held: dict[str, list[Acquisition]] = {}
+        # Maps the key of each lock that is no longer held to None if it was released, or to its lease if it was lost.
+        self.ended: dict[str, Any] = {}
         self.is_gone = False
-        self.local_values: weakref.ref[Any] | None = None  # for a task only: tells whether the task has ended
+        # If an asyncio task holds the locks, this is a weak reference to its task-local storage, which shows whether
+        # the task has ended. It is None for a thread.
+        self.local_values: weakref.ref[Any] | None = None
         self._mutex = mutex  # other threads of the client may change this object, too
-        # All threads and tasks that hold leases of this client, even those that have ended.
+        # This set is shared by the whole client. It has a `LeaseHolder` for each thread or task that holds leases, even
+        # if that thread or task has ended.
         self._everyone = everyone
         everyone.add(self)
 
@@ -75,14 +83,23 @@ class LeaseHolder:
         return local_values is None or bool(local_values.has_ended())
 
     def move(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
-        """Let a forked child process know which locks its parent holds."""
-        self.is_gone = True  # these leases belong to a thread or task of the parent process
+        """Prepare this record of held locks for use in a forked child process, and mark the locks
+        as belonging to the parent.
+
+        ``mutex`` is the child's new mutex, and ``everyone`` is the child's new set of all such
+        records, which this one joins.
+        """
+        # The thread or task that holds these leases belongs to the parent process, so the
+        # forked child treats it as ended.
+        self.is_gone = True
         self._mutex = mutex
         self._everyone = everyone
         everyone.add(self)
 
     def leave(self) -> None:
-        """Mark the thread or task as ended."""
+        """Record that the thread or task that this object tracks has ended. Any locks that it
+        still holds count as abandoned.
+        """
         self.is_gone = True
         if not self.held:
             self._everyone.discard(self)
@@ -91,7 +108,9 @@ class LeaseHolder:
             claim_state = getattr(acquisition.lease, "_claim_state", None)
             if type(claim_state) is ClaimState:
                 claim_state.observer = AbandonedLeaseWatch()
-            elif claim_state is not None:  # this is a `StickyUse`
+            elif claim_state is not None:
+                # This is a sticky lock, whose lease the client keeps between acquisitions. Here `claim_state` is a
+                # `StickyUse`, which stands for one acquisition.
                 claim_state.abandoned_watch = AbandonedLeaseWatch()
 
     def add(self, key: str, new: Acquisition) -> None:
@@ -104,24 +123,29 @@ class LeaseHolder:
             self.held.setdefault(key, []).append(new)
 
     def top(self, key: str, block: object = None) -> Acquisition | None:
-        """Return the last acquire of a lock that the thread or task has not released yet, or None."""
-        # If `block` (a lock object) is given, return the acquisition of its `with` block instead.
+        """Return this thread's or task's most recent unreleased acquisition of the lock ``key``, or None."""
+        # If a lock object is passed as `block`, return instead the acquisition that a `with`
+        # statement on that object made.
         for acquisition in reversed(self.held.get(key, ())):
             if acquisition.lease is not None if block is None else acquisition.block is block:
                 return acquisition
         return None
 
     def take_out(self, key: str, block: object) -> tuple[Any, bool]:
-        """Remove the last acquire of a lock by this thread or task."""
-        # If `block` (a lock object) is given, remove the acquisition of its `with` block instead. Returns the lease,
-        # and whether the caller has to release it. Raises KeyError if there is no such acquisition.
+        """Prepare to release the lock ``key``: remove its latest acquisition from the locks that
+        this thread or task holds.
+        """
+        # If `block` (a lock object) is given, remove the acquisition made by that object's `with` block
+        # instead of the latest one. Returns the lease, and whether the caller must release it. Raises KeyError
+        # if there is no such acquisition.
         with self._mutex:
             if block is None and key not in self.held:
                 lost = self.ended.pop(key)
                 return lost, lost is not None
             found = self.top(key, block)
             if found is not None and found.lease is None:
-                # The lock was released inside its ``with`` block, and perhaps acquired again there.
+                # The lock was already released by hand inside its ``with`` block. If it was then acquired again with
+                # `acquire()`, use that acquisition instead.
                 self._remove(key, found)
                 found = next((one for one in reversed(self.held.get(key, ())) if one.block is None), None)
             if found is None:
@@ -155,7 +179,7 @@ class LeaseHolder:
 class AbandonedLeaseWatch:
     """Warns when other clients wait for a lock whose thread or task has ended without releasing it."""
 
-    # The warning comes when they have waited for `ttl_s` seconds.
+    # The warning is logged once the other clients have waited for one full lease length (`ttl_s` seconds).
 
     __slots__ = ("_wanted_at",)
 
@@ -169,17 +193,19 @@ class AbandonedLeaseWatch:
         elif claim_state.deadline >= self._wanted_at + claim_state.claim.ttl_s:
             self._wanted_at = NEVER_S
             log.warning(
-                "others wait for %s, which is held by a thread or task of this process that has ended: release it "
-                "with lease.release() or the lock's release()",
+                "others wait for %s, but the thread or task of this process that holds it has ended without "
+                "releasing it: release it with lease.release() or the lock's release()",
                 claim_state.turnstile.address,
             )
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Return False, because another thread may still rely on the lease."""
+        """Return False: a lease that its thread or task left behind is not released automatically, because another
+        thread may still rely on it.
+        """
         return False
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Do nothing, because the lock was released."""
+        """Do nothing. This class only warns about locks that are still held, so it ignores the end of a lease."""
 
 
 class OwnerLifetime:
@@ -191,14 +217,14 @@ class OwnerLifetime:
         self._holder = holder
 
     def __del__(self) -> None:
-        # Python deletes this object when the thread or task ends.
+        # Python deletes this object when the thread or task that created it ends, so report that end here.
         self._holder.leave()
 
 
 class HeldLeases:
     """The locks that each thread or task of a client holds."""
 
-    # `key` identifies a lock.
+    # In the methods of this class, the argument `key` is a string that identifies a lock.
 
     def __init__(self, runtime: Runtime) -> None:
         self._local_values = runtime.local_values
@@ -228,7 +254,9 @@ class HeldLeases:
         return sum(acquisition.block is not None for acquisition in self._own().held.get(key, ()))
 
     def top(self, key: str) -> Any:
-        """Return the last lease of a lock that the running thread or task has acquired, or None."""
+        """Return the lease from the current thread's or task's most recent unreleased acquisition of
+        the lock ``key``, or None.
+        """
         found = self._own().top(key)
         return found and found.lease
 
@@ -247,15 +275,17 @@ class HeldLeases:
 
     def push(self, key: str, lease: Any, block: object = None) -> None:
         """Record that the running thread or task has acquired a lock."""
-        # `block` is the lock object whose `with` block acquired it, or None.
+        # If the lock was acquired by a `with` statement, `block` is the lock object used in that
+        # statement; otherwise it is None.
         own = self._own()
         if block is not None and key not in own.held and not own.ended:
-            # Only the running thread or task adds keys here, so no mutex is needed.
+            # Only the current thread or task adds entries to its own `held` dict, so no mutex is needed.
             own.held[key] = [Acquisition(lease, block)]
             return
         if own.ended:
             own.ended.pop(key, None)
-        # A pair of locks has no ``_claim_state``. It stays here until it is removed by `pop`.
+        # A lease from the class `Both`, which combines two locks, has no ``_claim_state`` and so cannot report that it
+        # has ended. It therefore stays recorded as held until `pop` is called.
         if block is not None or not hasattr(lease, "_claim_state"):
             own.add(key, Acquisition(lease, block))
             return
@@ -263,25 +293,30 @@ class HeldLeases:
         own.add(key, new)
         new.claim_state.end_mailboxes.append(new)
         if new.claim_state.ended:
-            # The lease ended before the mailbox was added, so no notification will come.
+            # The lease has already ended, so the notification just subscribed to may never come. Remove the
+            # record of this acquisition now.
             own.forget(new)
 
     def pop(self, key: str, block: object = None) -> tuple[Any, bool]:
-        """Remove the last acquire of a lock by the running thread or task."""
-        # If `block` (a lock object) is given, remove the acquisition of its `with` block instead. Returns the lease,
-        # and whether the caller has to release it. Raises KeyError if there is no such acquisition.
+        """Remove the record of the latest acquisition of the lock ``key`` by the current thread or task."""
+        # If a lock object is passed as `block`, remove the acquisition that a `with` statement on that
+        # object made. The result is the lease, and whether the caller has to release it. Raises KeyError if
+        # there is no such acquisition.
         own = self._own()
         held = own.held.get(key)
         if held is not None and len(held) == 1 and held[0].block is block is not None and held[0].lease is not None:
-            # Only this thread changes the acquisition of its ``with`` block, so no mutex is needed.
+            # This is the fast path for leaving a ``with`` block. No other thread changes this
+            # entry, so no mutex is needed.
             del own.held[key]
             return held[0].lease, True
         if block is None:
             if key not in own.held and key not in own.ended:
-                # The caller does not hold this lock itself. It may release the lock of a thread or task that has ended.
+                # The calling thread or task does not hold this lock. It is allowed to release it on behalf of a thread
+                # or task that has ended, so look for one.
                 own = next((one for one in list(self._everyone) if one.top(key) and one.has_ended()), own)
         elif own.top(key, block) is None:
-            # Any thread can continue a generator, so another thread may have begun the ``with`` block.
+            # A generator can be resumed by any thread, so the ``with`` block being exited may have been entered in
+            # another thread. Look for that thread's acquisition.
             own = next((one for one in list(self._everyone) if one.top(key, block)), own)
         return own.take_out(key, block)
 
@@ -290,8 +325,11 @@ class HeldLeases:
         return [self._own(), *self._inherited]
 
     def inherit(self, holders: list[LeaseHolder]) -> None:
-        """Let a forked child process leave the ``with`` blocks that its parent has entered."""
-        # `holders` has the parent's leases, which still belong to the parent.
+        """After a fork, record which locks the parent holds, so that the child can exit ``with``
+        blocks that the parent entered.
+        """
+        # `holders` lists the locks that each thread or task of the parent held at the fork. The parent
+        # continues to own these locks.
         self._inherited = holders
         for holder in holders:
             holder.move(self._mutex, self._everyone)

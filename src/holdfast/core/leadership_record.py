@@ -62,14 +62,18 @@ class LeadershipRecord(NamedTuple):
 
     @property
     def resigned(self) -> bool:
-        """Whether the leader of the election has resigned."""
+        """Whether the leader that wrote this record has resigned since."""
         return self.state == RESIGNED
 
 
 def first_record(
     before: LeadershipRecord | None, owner: str, token: int, payload: bytes, admitted_at: float
 ) -> LeadershipRecord:
-    """Return the information that a new leader of an election publishes first."""
+    """Build the record that a newly elected leader stores about itself.
+
+    ``before`` is the previous leader's record, or None. The new record copies its history of leader
+    changes, and adds this one.
+    """
     what, why, steps = f"{owner} leads", "nobody led before", [ChangeStep("admitted", admitted_at)]
     earlier: tuple[FailoverChange, ...] = ()
     if before is not None:

@@ -27,14 +27,18 @@ class RateLimitRules:
 
 def rules(engine: Capabilities, name: str, calls: int, per_s: float) -> RateLimitRules:
     """Validate the settings of a rate limit, and return them."""
-    # Raises `Misuse` for a wrong setting, and `Unsupported` if the engine cannot keep a permit without its client.
+    # Raises `Misuse` for an invalid setting. Raises `Unsupported` if the engine drops a client's semaphore permits when
+    # it disconnects, because each call is counted by a permit that must last for the whole period.
     if not engine.weighted or engine.ttl_s is not None or engine.tied:
         raise Unsupported(
-            f"the {engine.engine} engine has no rate limits, since it keeps no permit for longer than its client is "
-            "connected; use another engine for them"
+            f"the {engine.engine} engine has no rate limits, because they need permits that stay taken after "
+            "their client has disconnected; use another engine for rate limits"
         )
     if not isinstance(calls, int) or not 1 <= calls < UNBOUNDED:  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise Misuse(f"calls must be a whole number from 1 to {UNBOUNDED - 1}, not {shown(calls)}")
+        raise Misuse(
+            f"calls must be a whole number from 1 to {UNBOUNDED - 1} (the number of calls that the rate limit "
+            f"allows per period), not {shown(calls)}"
+        )
     check_ttl(engine, per_s, "per_s")
     return RateLimitRules(Turnstile("semaphore", check_name(f"rate:{name}"), calls), per_s)
 
@@ -44,7 +48,7 @@ def _new_permit(session: Session, rules: RateLimitRules) -> ClaimState:
 
 
 async def wait(session: Session, rules: RateLimitRules, timeout_s: float | None) -> None:
-    """Wait until the limit allows one more call. Raises `AcquireTimeout`."""
+    """Wait until the rate limit allows one more call. Raises `AcquireTimeout` after ``timeout_s`` seconds."""
     give_up_at = deadline(session.runtime, timeout_s)
     while True:
         permit = _new_permit(session, rules)
@@ -54,7 +58,7 @@ async def wait(session: Session, rules: RateLimitRules, timeout_s: float | None)
 
 
 async def take(session: Session, rules: RateLimitRules) -> bool:
-    """Return whether the limit allows one more call now. If so, the call is counted."""
+    """Try to take one permit of a rate limit without waiting. Return False if the limit has been reached."""
     while await leases.try_acquire(session, permit := _new_permit(session, rules)):
         if await _keep(session, permit):
             return True
@@ -62,7 +66,8 @@ async def take(session: Session, rules: RateLimitRules) -> bool:
 
 
 async def _keep(session: Session, permit: ClaimState) -> bool:
-    """Let a permit expire by itself, one period from now. Return False if it has expired already.
+    """Detach a rate limiter's ``permit``, so that it stays taken until it expires one rate-limit period from now.
+    Return False if it has already expired.
 
     That happens if this process was paused, or the engine did not answer, for longer than the period.
     """
@@ -70,7 +75,8 @@ async def _keep(session: Session, permit: ClaimState) -> bool:
         await leases.detach(session, permit)
     except LeaseLost:
         return False
-    except HoldfastError:  # the caller makes no call, so others may use the permit
+    except HoldfastError:
+        # The error keeps the caller from making its rate-limited call, so give the permit back for others to use.
         await session.undo(permit, 0.0)
         raise
     except BaseException:

@@ -28,7 +28,7 @@ BEHIND_PAUSE_S = 0.02
 
 
 class Session(EngineClient):
-    """The locks that a connected client holds or waits for, and the background thread that renews them."""
+    """The state of a connected client: the locks that it holds or waits for, and the loop that renews their leases."""
 
     # A session belongs to the threads of one process, or to one event loop.
 
@@ -42,10 +42,12 @@ class Session(EngineClient):
         self.owner = owner
         self.hooks = hooks
         self.held_leases = HeldLeases(runtime)
-        # Some engines report the end of a lease only by a notification, so ask for notifications before the first lock.
+        # Some engines report a lost lease only through a notification. On those, subscribe
+        # before acquiring the first lock.
         self._listens_first = engine.capabilities.ttl_s is not None or engine.capabilities.tied
         self._numbers = itertools.count(1)
-        # A finalizer may run in the thread that receives the engine's replies, which cannot wait for a reply.
+        # This function returns whether the current thread is the one that receives the server's replies. If a finalizer
+        # releases a lease in that thread, it must not wait for the reply.
         self._receives_replies: Callable[[], bool] = getattr(runtime.link, "receives_replies", bool)
 
     def new_claim_state(
@@ -58,11 +60,14 @@ class Session(EngineClient):
         payload: bytes = b"",
         mailbox: Mailbox | None = None,
     ) -> ClaimState:
-        """Return a new request for a lock, which is not sent yet."""
-        # Notifications about it go to `mailbox`, or by default to a new mailbox.
+        """Create the object that tracks one attempt to acquire the lock ``turnstile``. Nothing
+        is sent to the server yet.
+        """
+        # Notifications about this lock request, such as that it was granted, are queued in `mailbox`. By
+        # default, a new mailbox is created.
         runtime = self.runtime
         inbox = runtime.inbox
-        id = f"{inbox}.{next(self._numbers):x}"  # as `new_id` does
+        id = f"{inbox}.{next(self._numbers):x}"  # This is an inlined copy of the method `new_id`.
         claim = Claim(id, weight, ttl_s, inbox, self.owner, payload)
         claim_state = ClaimState(turnstile, claim, mailbox or runtime.mailbox(), renews=renews, max_hold_s=max_hold_s)
         if self.hooks:
@@ -74,37 +79,42 @@ class Session(EngineClient):
         claim_state.handle = weakref.ref(handle, lambda _: self.renewer.orphan(claim_state))
 
     def new_life(self) -> LeaseLife | None:
-        """Return an object that reports the events of a lease to the user's hooks, or None without hooks."""
+        """Create the `LeaseLife` that passes the events of one lease, such as its acquisition and release, to the
+        user's hooks. Return None if the client has no hooks.
+        """
         return LeaseLife(self.hooks, self.engine.capabilities.engine, self.runtime.now) if self.hooks else None
 
     def new_id(self) -> str:
         """Return an id that no other process uses, not even a fork of this one."""
         return f"{self.runtime.inbox}.{next(self._numbers):x}"
 
-    # -- acquire
+    # The following methods acquire locks.
 
     async def enter(self, claim_state: ClaimState, nowait: bool, give_up_at: float = NEVER_S) -> ClaimStatus:
-        """Join the queue of a lock. Return whether this client has the lock or has to wait.
+        """Join the queue of a lock. Return a status that says whether this client now holds the lock or has to wait.
 
-        Raises `Unavailable` if the engine does not answer.
+        Raises `Unavailable` if the engine (the backend that stores the locks) does not answer.
         """
         runtime, renewer = self.runtime, self.renewer
         if renewer.closing or renewer.behind or (self._listens_first and not self.listening):
             await self._prepare(give_up_at)
         if claim_state.first_sent is None:
             if claim_state.token and not claim_state.unknown:
-                # An eviction of the expired claim may still be under way. With a new id, the new claim is safe from it.
+                # This request already had a place in the queue, which expired. Another client may still be evicting
+                # that entry by its id, so queue again under a new id.
                 self.claim_states.pop(claim_state.claim.id, None)
                 claim_state.claim = claim_state.claim._replace(id=self.new_id())
             claim_state.first_sent = runtime.now()
-        # The reply may be about the first attempt, so the lease counts from the time of that attempt.
+        # If the request is retried, the server may have executed the very first attempt. To be safe, count the lease's
+        # TTL from the time when that attempt was sent.
         sent = claim_state.first_sent
         claim = claim_state.claim
-        # Notifications may arrive before the reply, so store the claim first.
+        # A notification about this lock request may arrive before the reply to it, so register the
+        # request before sending it.
         self.claim_states[claim.id] = claim_state
         try:
             request = self.engine.enter(claim_state.turnstile, claim, nowait)
-            # This does the same as `retry`, with fewer calls if the first attempt succeeds.
+            # The method `retry` is inlined here, which saves function calls when the first attempt succeeds.
             started = runtime.now()
             try:
                 timeout_s = min(self.patience_s, give_up_at - started) / 2
@@ -114,10 +124,12 @@ class Session(EngineClient):
                 status = await self.try_again(request.op, attempt, started, give_up_at, claim_state, error)
         except HoldfastError:
             if not claim_state.unknown and claim_state.deadline == NEVER_S:
-                claim_state.first_sent = None  # the engine did nothing, so there is nothing to undo
+                # The request to acquire the lock certainly had no effect on the server. Mark it as never sent, so that
+                # no release is sent for it.
+                claim_state.first_sent = None
             raise
         if status.state is State.ADMITTED and not status.wanted and not renewer.closing:
-            # This does the same as `_entered` for a lock that was free.
+            # Fast path for a lock that was free: this is an inlined version of what `_entered` does in that case.
             self.claim_states[claim.id] = claim_state
             claim_state.acknowledge(sent, status, renewer.renew_share)
             renewer.reschedule(claim_state)
@@ -126,7 +138,11 @@ class Session(EngineClient):
         return await self._entered(claim_state, sent, status, nowait, give_up_at)
 
     async def _prepare(self, give_up_at: float) -> None:
-        """Wait while this client is late with its renewals, because it may not acquire more locks then."""
+        """Get ready to acquire a lock: wait until overdue lease renewals have caught up, and subscribe if necessary.
+
+        A client that is behind with renewing its leases may not acquire more locks. Some engines also require it to
+        subscribe to notifications first.
+        """
         # Raises `Misuse` if the client was closed, and `Unavailable` if its renewals stay late for too long.
         self.refuse_closed()
         if self.renewer.behind:
@@ -153,12 +169,15 @@ class Session(EngineClient):
             claim_state.claim = claim_state.claim._replace(id=self.new_id())
             return await self.enter(claim_state, nowait, give_up_at)
         if not claim_state.unknown:
-            # No delayed request can still create the claim, so nothing is left to release.
+            # Every lock request was answered, so no delayed one can still add this client to the queue.
+            # Nothing is left to release.
             claim_state.first_sent = None
         return status
 
     async def enter_many(self, claim_states: Sequence[ClaimState]) -> list[ClaimStatus]:
-        """Join the queues of many locks with one request."""
+        """Request many locks at once: join the queue of each in a single batch, and return
+        the status of each request.
+        """
         # If this raises an error, the client may be in some of the queues, and the caller has to leave all of them.
         await self._prepare(NEVER_S)
         sent = self.runtime.now()
@@ -178,7 +197,8 @@ class Session(EngineClient):
 
     async def renew_one(self, claim_state: ClaimState, give_up_at: float = NEVER_S) -> ClaimStatus:
         """Renew one lease, and return its status. Raises `Unavailable` if the server does not answer."""
-        # The status is GONE if the engine has removed the lease or the place.
+        # The status is GONE if the engine has removed the lease, or the client's place in the lock's
+        # queue if it was still waiting.
         self.refuse_closed()
         sent = self.runtime.now()
         (request,) = self.engine.renew([(claim_state.turnstile, claim_state.claim)])
@@ -191,7 +211,8 @@ class Session(EngineClient):
 
     def _record(self, claim_state: ClaimState, sent: float, status: ClaimStatus) -> None:
         if self.renewer.closing:
-            # The client was closed meanwhile. With ``first_sent`` set, the caller releases the claim.
+            # The client was closed while the request was in flight. Setting ``first_sent`` makes the caller withdraw
+            # the lock request from the engine.
             claim_state.first_sent = sent
             self._refuse()
         self.claim_states[claim_state.claim.id] = claim_state
@@ -203,7 +224,9 @@ class Session(EngineClient):
             claim_state.report("waiting")
 
     def mark_held(self, claim_state: ClaimState) -> None:
-        """Record that the waiting thread or task knows that it has the lock."""
+        """Mark the lock request ``claim_state`` as held, once the thread or task that waited for the lock has
+        learned that it was granted.
+        """
         claim_state.admitted = True
         claim_state.check_at = NEVER_S
         if not claim_state.renews:
@@ -220,8 +243,6 @@ class Session(EngineClient):
         if self.claim_states.get(claim_state.claim.id) is not claim_state and not claim_state.ended:
             self.renewer.end_as_lost(claim_state, "it ended before its owner knew that it was admitted")
 
-    # -- release
-
     async def release(self, claim_state: ClaimState) -> None:
         """Release a lease. Raises `LeaseLost` if the lease was lost before.
 
@@ -234,14 +255,15 @@ class Session(EngineClient):
         runtime, renewer = self.runtime, self.renewer
         try:
             now = runtime.now()
-            if not renewer.remove(claim_state):  # the lease has ended, or another thread is ending it
+            if not renewer.remove(claim_state):
+                # `remove` returns False if the lease has already ended, or if another thread is ending it.
                 if claim_state.ended == "lost" or (not claim_state.ended and claim_state.is_over(now)):
                     raise LeaseLost(lost_message(claim_state, "it expired"))
                 return
             if now >= claim_state.deadline and claim_state.is_over(now):
                 renewer.end_as_lost(claim_state, "it expired")
                 raise LeaseLost(lost_message(claim_state))
-            # The owner does not use the lease any more, so it ends before the request is sent.
+            # The caller has stopped relying on the lease, so mark it as released even before the engine is told.
             claim_state.ended = "released"
             request = self.engine.leave(claim_state.turnstile, claim_state.claim.id, claim_state.needs_tombstone)
             try:
@@ -260,7 +282,8 @@ class Session(EngineClient):
         except LeaseLost:
             raise
         except BaseException:
-            # The call was interrupted, but the engine may have released the claim.
+            # The release request was interrupted, for example by Ctrl-C, so it is unknown
+            # whether the engine executed it.
             claim_state.unknown = True
             if claim_state.ended != "lost":
                 renewer.end(claim_state, "released")
@@ -301,15 +324,16 @@ class Session(EngineClient):
 
     async def undo(self, claim_state: ClaimState, patience_s: float = CLEANUP_S) -> None:
         """Release a lock after an attempt to acquire it that failed or was interrupted."""
-        # The request is sent at least once, and repeated for up to `patience_s` seconds. After that, it is repeated in
-        # the background.
+        # The release request is sent at least once, and retried for up to `patience_s` seconds. Any further
+        # retries happen in the background.
         try:
             self._give_up(claim_state)
             if claim_state.first_sent is not None:
                 await self.runtime.shield(self._leave(claim_state, self.runtime.now() + patience_s), CLEANUP_S)
         except BaseException:
             if claim_state.first_sent is not None:
-                # The interrupt may have come before the request was sent, so release the claim in the background.
+                # The interrupt may have come before the release request was sent, so release
+                # the lock in the background.
                 self.renewer.release_later(claim_state, claim_state.first_sent)
             raise
 
@@ -333,7 +357,11 @@ class Session(EngineClient):
             self.renewer.release_later(claim_state, self.runtime.now())
             if not isinstance(error, HoldfastError):
                 raise
-            log.info("%s is being released in the background: %s", claim_state.turnstile.address, error)
+            log.info(
+                "%s is being released in the background, because the release request failed: %s",
+                claim_state.turnstile.address,
+                error,
+            )
         else:
             self.renewer.confirm_release(claim_state)
 
@@ -342,7 +370,7 @@ class Session(EngineClient):
         self.renewer.remove(claim_state)
         self.renewer.end(claim_state, "detached")
 
-    # -- end of the session
+    # The following methods clean up when the client or its event loop is closed.
 
     async def close(self) -> None:
         """Release all leases of the client, and wake everything that waits for a change."""

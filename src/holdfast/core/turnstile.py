@@ -27,8 +27,8 @@ from ..model import Turnstile
 
 def admitted(claims: Iterable[tuple[int, int]]) -> int:
     """Return how many clients, from the front of a queue, can hold the lock together."""
-    # `claims` has two numbers for each client: the permits that it takes, and the total number of permits that it
-    # allows to be in use.
+    # `claims` contains a (weight, capacity) pair for each client: how many permits it asks for, and how many permits
+    # the lock has in total according to that client.
     count = load = 0
     for weight, capacity in claims:
         load += weight
@@ -39,9 +39,11 @@ def admitted(claims: Iterable[tuple[int, int]]) -> int:
 
 
 def blockers(ahead: Iterable[int], weight: int, capacity: int) -> list[int]:
-    """Return the clients ahead that keep a waiting client from the lock."""
-    # `ahead` has the weights of the clients ahead, the nearest first. The result has indexes into `ahead`, and is empty
-    # if the client can have the lock now.
+    """Return which of the clients ahead in a lock's queue keep a waiting client from getting the lock. The client needs
+    ``weight`` of the lock's ``capacity`` permits.
+    """
+    # `ahead` lists the weights (numbers of permits) of the clients ahead in the queue, the nearest first. The result is
+    # a list of indexes into `ahead`, and is empty if the client can have the lock now.
     excess = weight - capacity - 1
     nearest: list[tuple[int, int]] = []
     for index, other in enumerate(ahead):
@@ -61,14 +63,18 @@ def blockers(ahead: Iterable[int], weight: int, capacity: int) -> list[int]:
 
 
 def check_capacity(turnstile: Turnstile, stored: int) -> None:
-    """Raise `Misuse` if a client uses another number of permits for a lock than the clients in its queue."""
-    # Only a semaphore may have clients that give different capacities.
+    """Raise `Misuse` if the capacity (number of permits) of ``turnstile`` differs from ``stored``, the one
+    already in use for that lock.
+    """
+    # A semaphore can be resized while in use, so its clients are allowed to disagree about its capacity.
     if stored != turnstile.capacity and not turnstile.resizable:
         raise other_capacity(turnstile, stored)
 
 
 def other_capacity(turnstile: Turnstile, stored: int) -> Misuse:
-    """Return the error for a lock whose queue is in use with another number of permits."""
+    """Return the `Misuse` error for a request whose capacity (number of permits) differs from ``stored``, the capacity
+    with which the lock is already in use.
+    """
     return Misuse(
         f"{turnstile.address} is in use with capacity {stored}, and this call asked for {turnstile.capacity}: "
         "use the same capacity everywhere, or wait until nobody uses the name"

@@ -27,23 +27,33 @@ not renewed any more."""
 def helper_for(
     renewer: RenewerKind, target: Any, namespace: str, engine: Engine, hang_s: float
 ) -> Callable[[], RenewalHelper] | None:
-    """Return a function that starts a second process for the renewal of leases, or None if ``renewer`` is "here".
+    """Return a function that creates a helper process to renew a client's leases, if ``renewer`` is "process".
 
-    Raises `Misuse` for wrong arguments, and `Unsupported` if no other process can renew the leases of this engine.
+    Return None if ``renewer`` is "here", which means that the client renews its leases only in its own process. Raises
+    `Misuse` for invalid arguments, and `Unsupported` if the engine does not let another process renew leases.
     """
     if renewer not in get_args(RenewerKind):
-        raise Misuse(f"renewer must be 'here' or 'process', not {renewer!r}")
+        raise Misuse(
+            "renewer= (where leases are renewed) must be 'here' for this process or 'process' for a helper "
+            f"process, not {renewer!r}"
+        )
     if isinstance(hang_s, bool) or not isinstance(hang_s, int | float) or not 0 < hang_s < math.inf:  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise Misuse(f"hang_s must be above 0 seconds, not {hang_s!r}")
+        raise Misuse(
+            "hang_s must be above 0 seconds (how long a helper process keeps renewing leases while this one is "
+            f"stalled), not {hang_s!r}"
+        )
     if renewer == "here":
         return None
     capabilities = engine.capabilities
     if capabilities.scope == "process":
-        raise Unsupported("memory:// exists in this process alone, so no other process can renew its leases")
+        raise Unsupported(
+            "renewer='process' does not work with memory://, whose locks exist in this process alone, so no "
+            "other process can renew its leases"
+        )
     if not capabilities.renewed_by_any:
         raise Unsupported(
-            f"on {capabilities.engine} a lease ends with its client's own connection or session: no other process can "
-            "renew it"
+            f"renewer='process' cannot be used on {capabilities.engine}, where a lease ends with its client's "
+            "own connection or session: no other process can renew it"
         )
     url = target_or_default(target)
     if not isinstance(url, str):

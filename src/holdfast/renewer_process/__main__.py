@@ -36,14 +36,18 @@ ENDS_IN_S = 0.5
 
 
 class SharedLease(NamedTuple):
-    """A lease that this process renews for another program, and its row in the table that both share."""
+    """A lease that this helper process renews on behalf of the main program, with its row number in the
+    shared-memory table of leases.
+    """
 
     row: int
     lease: TableLease
 
     @property
     def due(self) -> float:
-        """When this process renews the lease, unless the program that holds it has done so before."""
+        """The time at which this helper process renews the lease, unless the program that holds the
+        lease has renewed it by then.
+        """
         return self.lease.deadline - trusted_s(self.lease.claim.ttl_s) * (1 - RENEW_SHARE)
 
 
@@ -78,16 +82,22 @@ class RenewalLoop:
         self._start = start
         self._renewals: RenewalQueue[SharedLease] = RenewalQueue(MOST_CALL_S)
         self._under_way: set[int] = set()
-        self._gone: dict[int, float] = {}  # maps the number of a lease that the engine does not know to its deadline
+        # This holds the leases that no longer exist on the server. It maps each lease's number to the deadline that the
+        # lease had when the server reported this.
+        self._gone: dict[int, float] = {}
 
     def run(self, link: BlockingLink) -> None:
-        """Renew the program's leases again and again, until the program ends."""
+        """Keep renewing the leases of the parent process over the engine connection
+        ``link``, until that process ends.
+        """
         while not self.ended and os.getppid() == self.program:
             self.changed.clear()
             self.changed.wait(self.check(link))
 
     def check(self, link: BlockingLink) -> float:
-        """Renew the leases that are due. Return the seconds until the next check."""
+        """Start renewing those leases of the parent process that are due, over the engine connection ``link``. Return
+        the number of seconds until the next check.
+        """
         header = self.table.read_header()
         if header is None:
             return LEAST_PAUSE_S
@@ -98,7 +108,8 @@ class RenewalLoop:
             del self._gone[number]
         leases = [one for one in leases if self._can_renew(one.lease, now)]
         if now < header.beat + self.hang_s:
-            # A program that hangs has to lose its leases, so renew them only while the program reports that it runs.
+            # A program that hangs must lose its locks, so renew its leases only if its last heartbeat
+            # is less than `hang_s` old.
             for one in leases:
                 if one.due <= now + one.lease.claim.ttl_s / 12 and one.lease.number not in self._under_way:
                     self._under_way.add(one.lease.number)
@@ -140,7 +151,9 @@ class RenewalLoop:
         return answered
 
     def listen(self) -> None:
-        """Wait for messages of the program whose leases this process renews. End this process when the program ends."""
+        """Wake the renewal loop whenever the parent process, whose leases it renews, reports a change on stdin. Exit
+        this process when the parent ends.
+        """
         while os.read(0, 4096):
             self.changed.set()
         self.ended = True
@@ -163,7 +176,8 @@ def main() -> None:
         engine = engine_for(settings["url"], settings["namespace"])
         if engine.identity != settings["identity"]:
             raise RuntimeError(
-                f"the URL leads to {engine.identity} in this process, but to {settings['identity']} in the program"
+                f"the URL leads to {engine.identity} in the helper process that renews leases, but to "
+                f"{settings['identity']} in the main program"
             )
         loop = RenewalLoop(table, engine, settings["hang_s"], settings["program"])
         threading.Thread(target=loop.listen, daemon=True).start()

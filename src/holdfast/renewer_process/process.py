@@ -42,27 +42,34 @@ class RenewerProcess:
         self._starts: deque[float] = deque(maxlen=STARTS)
         self._dismissed = False
         self._numbers = itertools.count(1)
-        # Maps a claim's id to the row of its lease in the table, and to the lease's number.
+        # Maps the id of each lease to its row in the shared-memory table, and to its serial
+        # number, which is never reused.
         self._rows: dict[str, tuple[int, int]] = {}
         self._free: list[int] = []
         self._used = 0
         self._warned_full = False
         self._check_s = float("inf")
 
-    # -- leases
+    # The following methods tell the helper process which leases to renew.
 
     def add(self, claim_state: ClaimState) -> None:
-        """Let the second process renew a lease. Start that process if it is not running."""
+        """Register a lease with the helper process that renews this client's leases. Start that
+        process if it is not running.
+        """
         with self._lock:
             if claim_state.ended or self._dismissed or not self._make_table():
                 return
-            # The lease may already have a row from an earlier use.
+            # The lease may still have a row in the shared-memory table from an earlier use, so remove that row first.
             self.drop(claim_state)
             table, row = self._table, self._free.pop() if self._free else self._used
             assert table is not None
             if row >= ROWS:
                 if not self._warned_full:
-                    log.warning("more than %d leases: the renewer process does not renew the additional ones", ROWS)
+                    log.warning(
+                        "this client holds more than %d leases, the most that its helper process can renew: "
+                        "the additional leases are renewed only by the client itself",
+                        ROWS,
+                    )
                     self._warned_full = True
                 return
             self._used, number = max(self._used, row + 1), next(self._numbers)
@@ -76,7 +83,7 @@ class RenewerProcess:
                 self._child.wake()
 
     def update(self, claim_state: ClaimState) -> None:
-        """Tell the process that renews this client's leases the new deadline of a lease."""
+        """Pass the new deadline of a lease to the helper process that renews this client's leases."""
         with self._lock:
             if self._table is not None and (known := self._rows.get(claim_state.claim.id)):
                 row, number = known
@@ -89,12 +96,13 @@ class RenewerProcess:
                 self._table.erase(known[0])
                 self._free.append(known[0])
 
-    # -- the process
+    # The following methods start, supervise and stop the helper process that renews the leases.
 
     def beat(self) -> None:
-        """Tell the process that renews this program's leases that the program is running.
+        """Send a heartbeat to the helper process that renews this program's leases, to show
+        that the program is not hung.
 
-        Start that process again if it has ended.
+        Restart the helper process if it has ended.
         """
         with self._lock:
             if self._table is not None and not self._dismissed:
@@ -106,21 +114,28 @@ class RenewerProcess:
         table.write_header(TableHeader(clock.now(), self._used, self._check_s))
 
     def _make_table(self) -> bool:
-        """Create the table of leases that the second process reads, and start that process, if needed.
+        """Create the shared-memory table of leases, and start the helper process that renews them, unless
+        that has been done already.
 
-        Returns whether there is a table.
+        Return whether the table exists.
         """
         try:
             if self._table is None:
                 self._table = SharedTable.make()
             if self._child is not None and self._child.code is not None:
                 error = self._table.read_error()
-                log.warning("the renewer process ended (%s)%s", self._child.code, error and f": {error}")
+                log.warning(
+                    "the renewer process ended (%s)%s; starting a new one to renew this client's leases",
+                    self._child.code,
+                    error and f": {error}",
+                )
                 self._child = None
             if self._child is None:
                 self._start(self._table)
         except OSError as error:
-            log.warning("the renewer process could not be started: %s", error)
+            log.warning(
+                "the renewer process (a helper that renews this client's leases) could not be started: %s", error
+            )
         return self._table is not None
 
     def _start(self, table: SharedTable) -> None:
@@ -139,9 +154,9 @@ class RenewerProcess:
                 self._child.close()
 
     def has_ended(self, *, kill: bool) -> bool:
-        """Return whether the process that renews this client's leases has ended.
+        """Return whether the helper process that renews this client's leases has exited.
 
-        With ``kill``, kill it if it still runs.
+        If it is still running, return False, and kill it if ``kill`` is true.
         """
         with self._lock:
             if self._child is not None:
@@ -206,7 +221,7 @@ class _Child:
             try:
                 pid, status = os.waitpid(self._pid, os.WNOHANG)
             except ChildProcessError:
-                # The program itself waits for all its children, and so has taken the exit code.
+                # Other code in this program has already reaped the child, so its real exit code is unknown.
                 pid, status = self._pid, 0
             if pid:
                 self._code = os.waitstatus_to_exitcode(status)
@@ -215,7 +230,9 @@ class _Child:
         return self._code
 
     def wake(self) -> None:
-        """Make the process that renews leases look for new ones now."""
+        """Wake the helper process that renews this program's leases, so that it checks the shared
+        table for new leases at once.
+        """
         with contextlib.suppress(OSError):
             self._socket.send(b"\n", _NO_SIGNAL)
 
@@ -229,15 +246,18 @@ class _Child:
             os.kill(self._pid, signal.SIGKILL)
 
     def abandon(self) -> None:
-        """Close a forked child's copy of the socket. The process that renews leases goes on working for the parent."""
+        """In a forked child, close the inherited socket to the helper process that renews leases. The helper
+        keeps working for the parent.
+        """
         self._finalizer.detach()
         self._socket.close()
 
 
 def _kill(pid: int, ours: socket.socket) -> None:
-    """Kill the process that renews leases, because its client was garbage-collected without being closed.
+    """Kill the helper process ``pid``, which renews a client's leases. This is called when the client is
+    garbage-collected without having been closed.
 
-    ``ours`` is the client's socket to that process.
+    Also close ``ours``, the client's end of the socket to that process.
     """
     ours.close()
     with contextlib.suppress(OSError):

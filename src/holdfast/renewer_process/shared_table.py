@@ -38,7 +38,9 @@ _RENEWAL = struct.Struct("<Qd")
 
 
 class TableHeader(NamedTuple):
-    """The header of the table that a program shares with the process that renews its leases. The program writes it."""
+    """The header of the shared-memory table of leases. The main program writes it, and the helper process that
+    renews those leases reads it.
+    """
 
     beat: float
     """When the program's own renewer ran last."""
@@ -49,7 +51,7 @@ class TableHeader(NamedTuple):
 
 
 class TableLease(NamedTuple):
-    """A lease in the table that a program shares with the process that renews its leases. The program writes it."""
+    """One lease, as a program writes it into shared memory for the helper process that renews the program's leases."""
 
     number: int
     """The number of the lease, which is never used again for another one."""
@@ -70,32 +72,35 @@ class SharedTable:
 
     @classmethod
     def make(cls) -> SharedTable:
-        """Return a new, empty table in shared memory."""
+        """Create an empty table of leases in memory that can be shared with the helper process that renews them."""
         if hasattr(os, "memfd_create"):
             fd = os.memfd_create("holdfast")
         else:
             with tempfile.TemporaryFile() as file:
                 fd = os.dup(file.fileno())
         os.ftruncate(fd, (1 + ROWS) * ROW_BYTES)
-        # The file descriptor `TABLE_FD` is needed in the other process, so use a higher number here.
+        # Move the descriptor to a number above `TABLE_FD`, because that number is reserved for passing the
+        # table to the child process.
         table = cls(fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, TABLE_FD + 1))
         os.close(fd)
         return table
 
     def close(self) -> None:
-        """Close the file descriptor. The memory can be used for as long as this object exists."""
+        """Close the file descriptor of the shared memory. The memory itself stays usable for as
+        long as this object exists.
+        """
         fd, self.fd = self.fd, -1
         if fd >= 0:
             os.close(fd)
 
-    # -- called by the program
+    # The following methods are called by the main program, which holds the leases.
 
     def write_header(self, header: TableHeader) -> None:
-        """Write the header of the shared table."""
+        """Write the header of the shared-memory table through which a program passes its leases to a helper process."""
         self._write(0, marshal.dumps(tuple(header)))
 
     def write(self, row: int, lease: TableLease) -> None:
-        """Write a lease into a row of the shared table."""
+        """Write a lease into a row of the shared-memory table, so that the helper process renews it."""
         turnstile, claim = lease.turnstile, lease.claim
         fields = (lease.number, lease.deadline, lease.hold_until, turnstile.kind, turnstile.name, turnstile.capacity,
                   turnstile.announces, claim.id, claim.weight, claim.ttl_s, claim.inbox)  # fmt: skip
@@ -104,11 +109,15 @@ class SharedTable:
         self._write(_start_of(row), text)
 
     def erase(self, row: int) -> None:
-        """Remove the lease from a row of the shared table."""
+        """Clear one row of the shared-memory table of leases, so that the helper process stops renewing that lease."""
         self._write(_start_of(row), b"")
 
     def renewed_until(self, row: int, number: int) -> float:
-        """Return the time until which the second process has renewed a lease, or 0."""
+        """Return the deadline to which the helper process has renewed the lease ``number``, or
+        0 if it has not renewed it.
+
+        ``row`` is the lease's row in this shared-memory table.
+        """
         text = self._read(_start_of(row) + LEASE_BYTES, ROW_BYTES - LEASE_BYTES)
         renewed, deadline = _RENEWAL.unpack(text) if text else (0, 0.0)
         return deadline if renewed == number else 0.0
@@ -117,17 +126,20 @@ class SharedTable:
         """Return the error with which the process that renews leases has ended, or an empty text."""
         return (self._read(ROW_BYTES // 2, ROW_BYTES // 2) or b"").decode(errors="replace")
 
-    # -- called by the renewer process
+    # The following methods are called by the helper process that renews the program's leases.
 
     def read_header(self) -> TableHeader | None:
-        """Return the header of the shared table; None if it is not written yet."""
+        """Return the header that the program has written to the shared-memory table of leases, or None if
+        it has not written one yet.
+        """
         text = self._read(0, LEASE_BYTES)
         return TableHeader(*marshal.loads(text)) if text else None
 
     def read(self, row: int) -> TableLease | None:
-        """Return the lease in a row of the shared table; None if the row is empty or being written.
+        """Return the lease in one row of the shared-memory table, or None if the row is empty or being written.
 
-        The program and the process that renews its leases each write a deadline. The later one is returned.
+        The main program and the helper process that renews its leases each write an expiry time. The returned
+        lease has the later of the two.
         """
         text = self._read(_start_of(row), LEASE_BYTES)
         if not text:
@@ -137,22 +149,28 @@ class SharedTable:
         return TableLease(number, max(deadline, self.renewed_until(row, number)), hold_until, turnstile, claim)
 
     def write_renewal(self, row: int, number: int, deadline: float) -> None:
-        """Tell the program that the lease ``number`` was renewed until ``deadline``."""
+        """Record in ``row`` of the shared table that the lease ``number`` was renewed until ``deadline``.
+
+        The helper process that renews leases calls this, and the main program reads the result.
+        """
         self._write(_start_of(row) + LEASE_BYTES, _RENEWAL.pack(number, deadline))
 
     def write_error(self, message: str) -> None:
-        """Tell the program why the process that renews its leases ends."""
+        """Write an error message to shared memory, where the main program can read it. The helper process that renews
+        leases calls this when an error makes it exit.
+        """
         self._write(ROW_BYTES // 2, message.encode(errors="replace")[: ROW_BYTES // 2 - _PREFIX.size])
 
-    # -- texts with a checksum
+    # The following methods store byte strings with a checksum, so that a reader can detect a half-written one.
 
     def _write(self, at: int, text: bytes) -> None:
         self._memory[at : at + _PREFIX.size + len(text)] = _PREFIX.pack(zlib.crc32(text), len(text)) + text
 
     def _read(self, at: int, most: int) -> bytes | None:
-        """Return the text at a position of the shared table; None while the other process writes there.
+        """Return the checksummed bytes stored at offset ``at`` of the shared memory, which are
+        at most ``most`` bytes long.
 
-        ``most`` is the greatest possible length.
+        Return None if the checksum keeps failing because the other process is writing there.
         """
         for _ in range(TRIES):
             checksum, size = _PREFIX.unpack_from(self._memory, at)

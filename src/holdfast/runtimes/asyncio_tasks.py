@@ -72,25 +72,32 @@ class BlockCanceller:
         self._fired = False
 
     def fire(self) -> None:
-        """Cancel the task that runs the protected block of code, unless the block has ended."""
+        """Cancel the task that is running a lock's ``async with`` block, because the lease was lost. Do nothing if
+        the block has already ended.
+        """
         if self._armed:
             self._fired = True
             self._task.cancel("the lease was lost")
 
     def disarm(self, error: BaseException | None) -> bool:
-        """Stop watching the block of code. Return whether the loss of the lease has caused ``error``.
+        """Make sure that a loss of the lease no longer cancels the task. This is called when the block that
+        the lease protects has ended.
 
-        ``error`` is the exception with which the block ended, or None.
+        ``error`` is the exception with which the block ended, or None. Return whether it is a cancellation that was
+        caused only by the loss of the lease.
         """
         self._armed = False
         if not self._fired:
             return False
-        # If somebody else has cancelled the task, too, that cancellation must go on, so return False.
+        # Withdraw the cancellation that the lost lease caused. If other code has also cancelled the task, return False
+        # so that its cancellation propagates.
         return self._task.uncancel() <= self._cancelling and isinstance(error, asyncio.CancelledError)
 
 
 class _TaskValues(dict[Any, Any]):
-    """A dictionary for one asyncio task, which is deleted together with the task."""
+    """Task-local storage: a dictionary of values that belong to one asyncio task and are
+    discarded together with that task.
+    """
 
     __slots__ = ("__weakref__", "_task")
 

@@ -33,7 +33,10 @@ def drive(protocol: Coroutine[Any, Any, T]) -> T:
     except StopIteration as stop:
         return stop.value  # type: ignore[no-any-return]
     protocol.close()
-    raise RuntimeError(f"{protocol!r} awaited something other than a method of ThreadRuntime")
+    raise RuntimeError(
+        f"the coroutine {protocol!r} awaited something other than a method of ThreadRuntime, which the blocking "
+        "API cannot wait for"
+    )
 
 
 def refuse_subinterpreter() -> None:
@@ -51,13 +54,16 @@ def refuse_subinterpreter() -> None:
 
 
 class SignalReading(Protocol):
-    """Lets a waiting thread receive notifications itself, which is faster than by a background thread.
+    """An interface through which a thread that waits for a lock receives notifications itself. That is faster than
+    having a background thread pass them on.
 
-    One thread at a time receives them for all threads of the process.
+    One thread at a time receives the notifications for all threads of the process.
     """
 
     def begin(self, reader: object) -> bool:
-        """Let ``reader`` receive the notifications from now on. Return False if another thread does so already."""
+        """Let the waiting thread that ``reader`` represents take over receiving lock notifications from the background
+        thread. Return False if another waiting thread already does so.
+        """
         ...
 
     def end(self, reader: object) -> None:
@@ -82,10 +88,11 @@ class ThreadMailbox:
     __slots__ = ("_interrupt", "_queues")
 
     def __init__(self) -> None:
-        # The queue is created at its first use, since a thread that gets a free lock waits for nothing. If two threads
-        # do that at once, the first one in this list is the queue.
+        # The queue is created at its first use, since a thread that finds a lock free never needs one. If two threads
+        # create a queue at the same time, both use the first one in this list.
         self._queues: list[ThreadQueue[Signal]] = []
-        # Wakes this thread while it receives notifications for all threads.
+        # While this mailbox's thread is blocked reading notifications on behalf of all threads, this function
+        # wakes it. Otherwise it is None.
         self._interrupt: Callable[[], None] | None = None
 
     @property
@@ -111,9 +118,10 @@ class ThreadMailbox:
             return None
 
     def read(self, reading: SignalReading, timeout_s: float | None) -> Signal | None:
-        """Wait for the next notification for this thread, and return it.
+        """Wait for the next lock notification for this thread, and return it. Return None after ``timeout_s`` seconds.
 
-        Meanwhile, receive those of all other threads.
+        ``reading`` is the source of notifications that all threads share. If no other thread is reading from it, this
+        thread does so while it waits, and delivers the other threads' notifications too.
         """
         try:
             try:
@@ -125,7 +133,7 @@ class ThreadMailbox:
                 self._interrupt = None
                 reading.end(self)
         finally:
-            # An interrupt may have skipped the lines above, so they are repeated.
+            # A KeyboardInterrupt may have cut the inner `finally` block short, so its cleanup is repeated here.
             self._interrupt = None
             reading.end(self)
         return self.get(0.0)
@@ -136,13 +144,20 @@ class ThreadMailbox:
 
 
 class _Background(threading.Thread):
-    """A background thread of holdfast. It never receives notifications for other threads."""
+    """A background thread of holdfast. Unlike a user's thread, it never reads server notifications on behalf of
+    other threads while it waits.
+    """
 
-    # A background thread does other things as well, so it could not receive notifications for all threads.
+    # A background thread has its own work to do, so it must not become the thread that reads the server's
+    # notifications for all others.
 
 
 class ThreadRuntime:
-    """Runs the code of locks in threads. The methods block, and never suspend the coroutine that awaits them."""
+    """The implementation of `Runtime` (clock, I/O and background work for the locking code) for the
+    blocking API, based on threads.
+
+    Its ``async`` methods block the calling thread instead of suspending, so they need no event loop.
+    """
 
     def __init__(self, link: BlockingLink, now: Callable[[], float] = clock.now) -> None:
         refuse_subinterpreter()

@@ -67,24 +67,27 @@ class BlockCanceller:
         self._scope.__enter__()
 
     def fire(self) -> None:
-        """Cancel the block of code, because its lease was lost."""
+        """Cancel the trio cancel scope around a lock's ``async with`` block, because the lease was lost."""
         self._scope.cancel()
 
     def disarm(self, error: BaseException | None) -> bool:
-        """Stop watching the block of code. Return whether it was cancelled because its lease was lost.
+        """Leave the trio cancel scope around a block of code that a lease protects. Return whether the block was
+        cancelled because the lease was lost.
 
-        ``error`` is the exception with which the block ended: the cancellation, or a group of errors that contains it.
+        ``error`` is the exception with which the block ended, or None. It may be an exception group that
+        contains the cancellation.
         """
         try:
             caught = self._scope.__exit__(type(error) if error else None, error, error.__traceback__ if error else None)
         except BaseException:
-            # The caller has these errors already, because they are in ``error``.
+            # `error` is an exception group: trio's cancel scope absorbed its own cancellation and raised the remaining
+            # errors. Ignore these, since the caller already has them in `error`.
             return True
         return error is not None and bool(caught)
 
 
 class TrioRuntime:
-    """Runs the code of locks within one call of ``trio.run``."""
+    """An adapter that runs holdfast's lock protocols under trio. It lasts for one call of ``trio.run``."""
 
     def __init__(self, link: BlockingLink, now: Callable[[], float] = clock.now) -> None:
         refuse_subinterpreter()
@@ -114,7 +117,9 @@ class TrioRuntime:
         with trio.CancelScope(shield=True):
             # The request may be a release, so it is sent even if its scope was cancelled.
             return await trio.to_thread.run_sync(function, *args, limiter=self._threads)
-        raise AssertionError("a scope that is not cancelled swallows no exception")
+        raise AssertionError(
+            "unreachable: this cancel scope is never cancelled, so it cannot have swallowed an exception"
+        )
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
         return await self._in_thread(self.link.call, request, timeout_s)
@@ -166,7 +171,7 @@ class TrioRuntime:
         try:
             result = callback(*args)
         except Exception:
-            log.exception("a callback of the user failed")
+            log.exception("a callback of the application raised an exception")
             return
         if inspect.iscoroutine(result):
             self.spawn(result, "holdfast-callback")

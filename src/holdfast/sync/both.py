@@ -33,21 +33,26 @@ class Both:
 
     def __init__(self, old: Any, new: Lock) -> None:
         if not isinstance(new, Lock):  # pyright: ignore[reportUnnecessaryIsInstance]
-            raise Misuse(f"the new lock must be made by holdfast.connect(), not {new!r}")
+            raise Misuse(
+                f"the new lock must be made by holdfast.connect(), not {new!r}; pass Both() a lock of that "
+                "client as its second argument"
+            )
         both.check_pair(old, new)
         self._old = old
         self._new = new
 
     @property
     def name(self) -> str:
-        """The name of holdfast's lock."""
+        """The name of the holdfast lock in this pair of locks (the one passed as ``new``)."""
         return self._new.name
 
     def acquire(self, timeout_s: float | None = None) -> Lease:
-        """Acquire the other library's lock and then holdfast's, and return the lease of holdfast's lock.
+        """Acquire both locks, first ``old`` (from another library) and then ``new`` (holdfast's), and
+        return the lease of ``new``.
 
-        Wait for at most ``timeout_s`` seconds in all; the default is the option ``timeout_s`` of holdfast's lock.
-        Raises `AcquireTimeout`, `Unavailable`, and the errors of the other library. Neither lock is held then.
+        Wait at most ``timeout_s`` seconds in total; the default is the ``timeout_s`` option of the
+        holdfast lock. Raises `AcquireTimeout`, `Unavailable`, or whatever acquiring ``old`` raises. After
+        an error, neither lock is held.
         """
         return self._acquire(timeout_s)
 
@@ -55,25 +60,29 @@ class Both:
         new = self._new
         session, spec = self._live()
         waits_s = spec.timeout_s if timeout_s is None else timeout_s
-        # Bad options raise `Misuse` here, before the old lock is acquired.
+        # Check the options first, so that bad ones raise `Misuse` before the other library's lock is acquired.
         leases.strategy_for(session, spec, waits_s, in_block=block is not None)
         lease = self._acquire_pair(new.acquire, waits_s, block)
         if lease is None:
             raise AcquireTimeout(
-                f"{spec.turnstile.address} was not acquired, because the old lock was not free in time"
+                f"{spec.turnstile.address} was not acquired, because the old lock (the other library's lock, "
+                "which is acquired first) was not free in time"
             )
         return lease
 
     def try_acquire(self) -> Lease | None:
-        """Acquire both locks if they are free now. Return the new lock's lease, or None if a lock is taken."""
+        """Acquire the other library's lock and holdfast's lock without waiting.
+
+        Return the lease of holdfast's lock, or None if either lock is taken.
+        """
         return self._acquire_pair(lambda _: self._new.try_acquire(), 0)
 
     def _acquire_pair(
         self, new: Callable[[float | None], Lease | None], timeout_s: float | None, block: Both | None = None
     ) -> Lease | None:
-        """Acquire the other library's lock, and then holdfast's lock.
+        """Acquire two locks in order: first the third-party lock that this object wraps, and then holdfast's lock.
 
-        ``new`` is called to acquire holdfast's lock. Its argument is the number of seconds that are left.
+        ``new`` is called to acquire holdfast's lock. Its argument is the number of seconds that remain of the timeout.
         """
         session, spec = self._live()
         old = foreign_locks.adapter_for(self._old, on_tasks=False)
@@ -95,7 +104,8 @@ class Both:
             return self._acquire(None, self)
         except BaseException:
             if both.last(session, spec) is not before:
-                # An interrupt came after both locks were acquired, but before the block began.
+                # An interrupt arrived after the old and the new lock were acquired, but before the ``with`` block
+                # began, so release them here.
                 self.__exit__(None, None, None)
             raise
 

@@ -30,10 +30,10 @@ class Cell:
         self._client, self._name = client, name
 
     def open(self, lease: Lease) -> OpenCell:
-        """Open the stored value for writing under an exclusive lease, and read it.
+        """Open the cell (a value that only a lock's holder may write) under an exclusive ``lease``, and read its value.
 
-        From then on every write under an older lease is refused. Raises `StaleToken` if the cell was opened under a
-        newer lease, `LeaseLost` if the lease was lost, and `Misuse` if the cell belongs to another lock.
+        From then on, the cell refuses every write under an older lease. Raises `StaleToken` if the cell was already
+        opened under a newer lease, `LeaseLost` if ``lease`` was lost, and `Misuse` if the cell belongs to another lock.
         """
         session = self._client.session
         return OpenCell(session, drive(cells.open_cell(session, self._name, leases.claim_state_of(session, lease))))
@@ -41,22 +41,23 @@ class Cell:
     def read(
         self, keys: Sequence[str] | None = None, *, with_value: bool = True, timeout_s: float | None = None
     ) -> CellSnapshot:
-        """Read the stored value, its version and its entries. This needs no lease, and does not disturb writers.
+        """Read the cell's value, its version and its entries (key-value pairs stored beside the value).
 
-        ``keys`` selects entries; the default is all. ``with_value=False`` leaves out the value, which makes it much
-        faster to read single entries beside a large value.
+        Reading needs no lease, and does not disturb writers. ``keys`` selects the entries to read; the
+        default is all. ``with_value=False`` leaves out the value, which is much faster if the value is large
+        and you only need a few entries.
 
-        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds, by default the client's
-        ``patience_s``.
+        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds, which defaults to the
+        client's ``patience_s`` option.
         """
         session = self._client.session
         return drive(cells.read(session, self._name, keys, with_value, deadline(session.runtime, timeout_s)))
 
     def drop(self) -> bool:
-        """Delete the stored value with its entries, and return whether there was one.
+        """Delete this cell, with its value and all its entries. Return whether it existed.
 
-        This needs no lease. Use it only when nobody writes to the cell any more: a new cell of this name accepts writes
-        under leases that the deleted one refused.
+        This needs no lease. Use it only when nobody writes to the cell any more: a new cell of the same name would
+        accept writes under outdated leases that the deleted cell refused.
         """
         session = self._client.session
         return drive(session.call(session.engine.drop(self._name)))
@@ -80,12 +81,14 @@ class OpenCell(StaysInProcess):
 
     @property
     def version(self) -> int:
-        """The version of the stored value, which rises whenever the cell is opened or written."""
+        """The version number of this cell (a value that only a lock's holder may write). It increases each time the
+        cell is written, or opened for writing.
+        """
         return self._opening.version
 
     @property
     def token(self) -> int:
-        """The fencing token of the lease under which this stored value was opened."""
+        """The fencing token of the lease that was used to open this stored value for writing."""
         return self._opening.fence.token
 
     def put(self, value: bytes | None = None, changes: Sequence[Change] = ()) -> tuple[bool, ...]:
@@ -119,7 +122,11 @@ class OpenCell(StaysInProcess):
         return self.entries([key])[key]
 
     def entries(self, keys: Sequence[str] | None = None) -> Mapping[str, bytes]:
-        """Return the entries with these keys, by default all entries. Keys without an entry are left out."""
+        """Return the entries that this cell stores under ``keys``, as a mapping from key to value.
+        Missing keys are left out.
+
+        If ``keys`` is None, return all entries.
+        """
         self._session.refuse_fork()
         with self._lock:
             return drive(cells.read_own(self._session, self._opening, keys)).entries

@@ -14,7 +14,9 @@ from .threads import LeaseBase
 
 
 class Lease(LeaseBase):
-    """A held lock, semaphore permit or group membership. The end of its ``with`` block releases it."""
+    """A lock, semaphore permit or group membership that this client holds. Leaving its
+    ``with`` block releases it.
+    """
 
     __slots__ = ()
 
@@ -63,7 +65,8 @@ class StickyLease(StickyBase, Lease):
     __slots__ = ()
 
     def release(self) -> None:
-        """Let other threads of this process acquire the lock. Release it at the engine only if other clients wait.
+        """Let other threads of this process acquire the lock. The process keeps the lock on the server, unless other
+        clients are waiting for it.
 
         A second call does nothing. Raises `LeaseLost` if the lease was lost before.
         """

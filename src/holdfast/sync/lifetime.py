@@ -45,7 +45,7 @@ class ClientBase(pickling.OneInProcess):
         self._hooks = tuple(hooks)
         self._owner = check_name(owner, "client's owner") if owner else None
         self._helper = helper
-        self._again = again  # makes a client like this one, in another process
+        self._again = again  # This function recreates the client when it is unpickled in another process.
         self._lock = threading.RLock()  # reentrant, because a signal handler may use the client while it opens
         self._live: Session | None = None
         self._inherited: list[LeaseHolder] = []
@@ -111,9 +111,10 @@ def whoami() -> str:
 
 
 def reduce_client(engine: Capabilities, again: Callable[[], Any] | None, is_closed: bool) -> tuple[Any, ...]:
-    """Return the result of ``__reduce__`` for a client, which the other process creates by calling ``again``.
+    """Return the ``__reduce__`` value for pickling a client. The process that unpickles it calls ``again`` to
+    create an equivalent client.
 
-    Raises `Unsupported` if the other process could not reach the client's engine.
+    Raises `Unsupported` if the client's engine exists only in this process, as ``memory://`` does.
     """
     if engine.scope == "process":
         raise Unsupported("memory:// exists in this process alone: pass a client of another engine, such as sqlite://")
@@ -131,8 +132,12 @@ def close_session(session: Session) -> None:
 
 
 _clients: weakref.WeakSet[ClientBase] = weakref.WeakSet()
-_sessions: weakref.WeakSet[Session] = weakref.WeakSet()  # a session can outlive a client that nobody closed
-_inherited: list[Session] = []  # collecting them in a forked child would close sockets that the parent uses
+# Sessions are tracked separately from their clients, because a client that is garbage-collected without
+# `close()` leaves its session open.
+_sessions: weakref.WeakSet[Session] = weakref.WeakSet()
+# After a fork, the child process keeps references to its parent's sessions in this list. If they were
+# garbage-collected, they would close sockets that the parent still uses.
+_inherited: list[Session] = []
 
 
 def _after_fork() -> None:
@@ -168,14 +173,15 @@ def close_all() -> None:
         if not session.renewer.closing:
             with contextlib.suppress(Exception):
                 close_session(session)
-    termination.release_all()  # those of the asyncio API, whose event loops have ended
+    termination.release_all()  # This releases the leases of asyncio clients, whose event loops have ended by now.
 
 
 @functools.cache
 def _close_at_exit_of_child(pid: int) -> None:
-    """Call `close_all` at the end of a process that multiprocessing forked, which runs no atexit handlers.
+    """Arrange for `close_all` to run when this process exits, if it is a child of `multiprocessing`. Such a forked
+    child does not run atexit handlers.
 
-    ``pid`` is in the cache's key, so that each process registers once.
+    ``pid`` serves only as the key for this function's cache, so that each process registers the call once.
     """
     process, util = sys.modules.get("multiprocessing.process"), sys.modules.get("multiprocessing.util")
     if process is not None and util is not None and process.parent_process() is not None:

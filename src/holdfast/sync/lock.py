@@ -25,10 +25,11 @@ R = TypeVar("R")
 
 
 class Lock:
-    """A lock or semaphore, made by `Client.lock`, `Client.semaphore` or an `RWLock`.
+    """A lock or semaphore, created by `Client.lock`, `Client.semaphore` or an `RWLock`.
 
-    Use it by ``with``, which gives the `Lease`, by `acquire` and `release`, or as a decorator of functions. The
-    object only describes the lock, and all threads may share it: each thread has its own leases.
+    There are three ways to use it: in a ``with`` statement, which gives you the `Lease`; by calling
+    `acquire` and `release`; or as a function decorator. The object only describes the lock, so all threads may share
+    it: each thread has its own leases.
     """
 
     __slots__ = ("_client", "_spec")
@@ -65,7 +66,8 @@ class Lock:
             waits_s = spec.timeout_s if timeout_s is None else timeout_s
             strategy = spec.strategy
             if session.held_leases.any_held():
-                # Only a thread that already holds a lock could wait for itself.
+                # A thread that already holds a lock may be acquiring the same lock again. Check whether it would
+                # deadlock, or has to wait in a different way.
                 strategy = leases.strategy_for(session, spec, waits_s, in_block=block is not None)
             if spec.sticky:
                 use = StickyUse()
@@ -173,7 +175,7 @@ class Lock:
                 return None
         lease = self._try(self)
         if lease is None and self._spec.on_busy == "raise":
-            raise AcquireTimeout(f"{self._spec.turnstile.address} is taken")
+            raise AcquireTimeout(f"{self._spec.turnstile.address} is taken by another holder")
         return lease
 
     def __repr__(self) -> str:
@@ -183,7 +185,9 @@ class Lock:
 if TYPE_CHECKING:
 
     class SkippingLock(Lock):
-        """A `Lock` with ``on_busy="skip"``, whose decorated functions can return None."""
+        """A `Lock` created with ``on_busy="skip"``: if the lock is taken, a call of a decorated function
+        is skipped and returns None.
+        """
 
         def __call__(  # type: ignore[override]  # pyright: ignore[reportIncompatibleMethodOverride]
             self, function: Callable[P, R]
@@ -201,10 +205,12 @@ class RWLock:
 
     def __init__(self, client: ClientBase, name: str, options: LockOptions) -> None:
         self._client, self._name, self._options = client, name, options
-        self.read()  # raises for a bad name or option
+        self.read()  # Creating the read lock checks the name and the options early.
 
     def read(self) -> Lock:
-        """Return the lock for reading. Any number of readers can hold it at the same time."""
+        """Return the read side of this read-write lock, as a lock object. Any number of readers
+        can hold it at the same time.
+        """
         return Lock(self._client, lock_options.reader(self._client.capabilities, self._name, {**self._options}))
 
     def write(self) -> Lock:
@@ -215,7 +221,9 @@ class RWLock:
 if TYPE_CHECKING:
 
     class SkippingRWLock(RWLock):
-        """An `RWLock` with ``on_busy="skip"``, whose decorated functions can return None."""
+        """A read-write lock created with ``on_busy="skip"``. If the lock is busy, a function that it decorates is not
+        called, and the call returns None.
+        """
 
         def read(self) -> SkippingLock: ...
 

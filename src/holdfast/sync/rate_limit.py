@@ -18,14 +18,17 @@ class RateLimit:
         self._client, self._rules = client, rules
 
     def wait(self, timeout_s: float | None = None) -> None:
-        """Wait until one more call is allowed, and count it. Callers are served in the order in which they came.
+        """Wait until the rate limit allows one more call, and count that call against the limit. Callers are
+        served in order of arrival.
 
         Raises `AcquireTimeout` after ``timeout_s`` seconds; by default there is no timeout.
         """
         drive(rate_limit.wait(self._client.session, self._rules, timeout_s))
 
     def take(self) -> bool:
-        """Return whether one more call is allowed now. If so, the call is counted."""
+        """Return whether the rate limit allows another call now, without waiting. If so, that
+        call counts towards the limit.
+        """
         return drive(rate_limit.take(self._client.session, self._rules))
 
     def __repr__(self) -> str:

@@ -30,9 +30,10 @@ _signal: Any = import_module("_signal")
 
 
 class ReleasingDefault(int):
-    """A handler for SIGTERM that releases all leases, and then lets the signal end the process.
+    """A SIGTERM handler that releases all leases, and then lets the signal terminate the process.
 
-    It is equal to `signal.SIG_DFL`, which `signal.getsignal` and `signal.signal` return in its place.
+    To other code it looks like the default handler: it compares equal to `signal.SIG_DFL`, and `signal.getsignal` and
+    `signal.signal` report it as `signal.SIG_DFL`.
     """
 
     __slots__ = ()
@@ -45,14 +46,17 @@ class ReleasingDefault(int):
             signal.raise_signal(signum)
 
     def __del__(self) -> None:
-        _follow(_signal.getsignal(signal.SIGTERM))  # the program has replaced this handler
+        # Python deletes this object when the program replaces it with its own SIGTERM handler. Arrange for holdfast's
+        # handler to be reinstalled if the program later removes its own.
+        _follow(_signal.getsignal(signal.SIGTERM))
 
 
 def watch(engine: Capabilities, session: Session | None = None) -> None:
-    """Release the leases of ``session`` if SIGTERM ends this process.
+    """Arrange for the leases of a client's ``session`` to be released if SIGTERM ends this process.
 
-    Call this for each new client of ``engine``, too: a session may be opened by another thread, and only the main
-    thread can install a signal handler. Does nothing if the engine notices by itself that a process has ended.
+    Without a session, this only installs the signal handler. Call it that way whenever a client is created: only the
+    main thread can install a handler, and the session may later be opened by another thread. Does nothing if ``engine``
+    detects the end of a process by itself.
     """
     if engine.scope != "fleet":
         return
@@ -62,11 +66,15 @@ def watch(engine: Capabilities, session: Session | None = None) -> None:
 
 
 def _install(_: object = None) -> None:
-    """Handle SIGTERM from now on. If the program does so itself, wait until it has removed its handler."""
+    """Install a SIGTERM handler that releases the leases. If the program has its own handler, postpone this
+    until that handler is removed.
+    """
     if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
         _follow(_signal.getsignal(signal.SIGTERM))
-    elif os.getpid() != 1 and not _is_handled_in_c(signal.SIGTERM):  # the system does not end process 1 by SIGTERM
-        with contextlib.suppress(ValueError):  # this is not the main thread
+    elif os.getpid() != 1 and not _is_handled_in_c(signal.SIGTERM):
+        # Install no handler in process 1, such as a container's main process, because SIGTERM does not terminate it by
+        # default. Outside the main thread, installing a handler raises ValueError, which is ignored.
+        with contextlib.suppress(ValueError):
             _signal.signal(signal.SIGTERM, ReleasingDefault(signal.SIG_DFL))
 
 
@@ -75,21 +83,24 @@ _followed: weakref.ref[Any] | None = None
 
 
 def _follow(handler: Any) -> None:
-    """Call `_install` when the program has removed its ``handler``, and nothing else refers to it.
+    """Arrange for holdfast's SIGTERM handler to be installed once the program's own ``handler`` is
+    removed and garbage-collected.
 
-    Servers such as uvicorn handle SIGTERM until they have stopped. Then they put the default back, and send the signal
-    to themselves again.
+    This is needed for servers such as uvicorn, which handle SIGTERM while they shut down, then restore the default
+    handler and send the signal to themselves again.
     """
     global _followed  # noqa: PLW0603
     if callable(handler) and not isinstance(handler, ReleasingDefault):
-        with contextlib.suppress(TypeError):  # a built-in function, which is never removed from memory
+        # A built-in function may not support weak references, and is never garbage-collected anyway.
+        with contextlib.suppress(TypeError):
             _followed = weakref.ref(handler, _install)
 
 
 def _is_handled_in_c(signum: int) -> bool:
-    """Return whether C code handles this signal, of which Python does not know. Only Linux tells.
+    """Return whether C code has installed a handler for ``signum`` that Python's `signal` module does not know about.
 
-    Examples are `faulthandler.register` and servers that embed Python.
+    Examples are `faulthandler.register` and servers that embed Python. This can be detected only on Linux;
+    elsewhere the result is False.
     """
     try:
         status = Path("/proc/self/status").read_text("utf-8", "replace")
@@ -113,9 +124,11 @@ def release_all() -> None:
             ended = _thread.allocate_lock()
             ended.acquire()
             try:
-                # `threading.Thread` would wait for a lock that the interrupted code may hold.
+                # Use the low-level `_thread`, because starting a `threading.Thread` takes a lock that the code
+                # interrupted by the signal may hold.
                 _thread.start_new_thread(_release, (session, ended))
-            except RuntimeError:  # no thread can be started while the interpreter shuts down
+            except RuntimeError:
+                # No thread can be started while the interpreter shuts down, so release the leases in this thread.
                 _release(session, ended)
             waits.append(ended)
         until = monotonic() + PATIENCE_S
@@ -125,8 +138,9 @@ def release_all() -> None:
 
 def _release(session: Session, ended: _thread.LockType) -> None:
     with contextlib.suppress(Exception):
-        session.renewer.closing = True  # no further renewals, and no new leases
-        # Begin with the last claim in a queue. Otherwise a waiting claim of this process could get the lock.
+        session.renewer.closing = True  # This stops the session from renewing its leases and from acquiring new ones.
+        # Withdraw the lock requests newest first. Otherwise releasing a lock could grant it to a later
+        # request of this same process.
         claim_states = list(session.claim_states.values())[::-1]
         for claim_state in claim_states:
             claim_state.ended, claim_state.why = claim_state.ended or "released", "this process is ending"
@@ -141,8 +155,9 @@ def _release(session: Session, ended: _thread.LockType) -> None:
     ended.release()
 
 
-# A forked child forgets the signals that arrived before it was ready to run Python's handlers. So SIGTERM has to wait
-# until the child is back at the default, or `Process.terminate()` directly after `start()` would have no effect.
+# Python discards signals that reach a forked child before it is ready to run signal handlers. So SIGTERM is blocked
+# during a fork, until the child has restored the default handler. Otherwise `Process.terminate()` right after
+# `start()` would have no effect.
 
 _forking: set[int] = set()
 """The threads that are forking the process, and for which SIGTERM is blocked meanwhile."""
@@ -162,7 +177,9 @@ def _after_fork() -> None:
 
 
 def _after_fork_in_child() -> None:
-    """Let SIGTERM end a forked child at once, even in a long call of C code, unless the child makes its own client."""
+    """Remove holdfast's SIGTERM handler in a forked child, so that the signal kills the child at once, even during a
+    long call into C code. The handler is installed again if the child creates its own client.
+    """
     if isinstance(_signal.getsignal(signal.SIGTERM), ReleasingDefault):
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
     _after_fork()

@@ -19,9 +19,10 @@ R = TypeVar("R")
 
 
 class OneCallAtATime:
-    """A lock around the calls of one object. A call within another call of the same thread raises `Misuse`.
+    """A mutex that lets only one method call on an object run at a time.
 
-    That happens in signal handlers and finalizers. The call would wait for itself.
+    If a signal handler or finalizer interrupts one call and makes another in the same thread, `Misuse` is raised,
+    because the second call would deadlock.
     """
 
     __slots__ = ("_lock",)
@@ -32,8 +33,8 @@ class OneCallAtATime:
     def __enter__(self) -> None:
         if self._lock._is_owned():
             raise Misuse(
-                "a signal handler or finalizer cannot use this object now, because it has interrupted another call of "
-                "it: use it after that call, or use another object"
+                "a signal handler or finalizer cannot use this object now, because it has interrupted "
+                "another call on the same object: use it after that call has returned, or use another object"
             )
         self._lock.acquire()
 
@@ -42,23 +43,32 @@ class OneCallAtATime:
 
 
 def new_lock(_: Session) -> OneCallAtATime:
-    """Return a lock for the threads that share an object of a session."""
+    """Return a mutex that serializes calls to one object from several threads. The session argument is unused."""
     return OneCallAtATime()
 
 
 def check_function(function: Callable[P, R]) -> Callable[P, R]:
-    """Return a function that a lock of the blocking API can decorate.
+    """Check that a blocking (non-async) lock can decorate ``function``, and return the function to decorate.
 
-    Raises `Misuse` for an async function and for a generator, whose bodies would run after the release of the lock. A
-    decorator's wrapper of an async function may return a coroutine or run it, so its calls raise `Misuse` if need be.
+    Raises `Misuse` for an async function or a generator, whose body would run after the lock is released. If
+    ``function`` is a plain wrapper around an async function, only a call can show whether it is safe. In that case the
+    returned function raises `Misuse` whenever a call returns a coroutine.
     """
     title = getattr(function, "__qualname__", repr(function))
     if not callable(function):
-        raise Misuse(f"{title} is no function: put the lock directly above a function or method")
+        raise Misuse(
+            f"{title} is not a function, so a lock cannot decorate it: put the lock directly above a function or method"
+        )
     if any(map(inspect.iscoroutinefunction, (function, type(function).__call__))):
-        raise Misuse(f"{title} is async: use a lock of holdfast.aio; this one would block the event loop")
+        raise Misuse(
+            f"{title} is async: use a lock of holdfast.aio to decorate it, because this blocking lock would block "
+            "the event loop"
+        )
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise Misuse(f"{title} is a generator: its body runs after the call; use `with` inside it")
+        raise Misuse(
+            f"{title} is a generator, so a lock cannot decorate it: its body would run only after the lock "
+            "has been released; acquire the lock with a `with` statement inside the generator instead"
+        )
     if not inspect.iscoroutinefunction(inspect.unwrap(function, stop=inspect.iscoroutinefunction)):
         return function
 
@@ -67,7 +77,10 @@ def check_function(function: Callable[P, R]) -> Callable[P, R]:
         result = function(*args, **kwargs)
         if inspect.iscoroutine(result):
             result.close()
-            raise Misuse(f"{title} returned a coroutine: use a lock of holdfast.aio, which is held while it runs")
+            raise Misuse(
+                f"{title} returned a coroutine, which would run after the lock is released: use a lock of "
+                "holdfast.aio, which is held while the coroutine runs"
+            )
         return result
 
     return checked

@@ -46,10 +46,16 @@ _NORMAL = NormalDist()
 
 
 def check_threshold(threshold: float) -> float:
-    """Raise `Misuse` if the threshold for failed processes is not a number from 0.5 to 100, else return it."""
+    """Validate and return the phi value at which the failure detector suspects a process.
+
+    Raises `Misuse` unless it is a number from 0.5 to 100.
+    """
     number = isinstance(threshold, (int, float)) and not isinstance(threshold, bool)  # pyright: ignore[reportUnnecessaryIsInstance]
     if not number or not 0.5 <= threshold <= 100:
-        raise Misuse(f"threshold must be a phi from 0.5 to 100 (the default is 8), not {shown(threshold)}")
+        raise Misuse(
+            "threshold must be a phi from 0.5 to 100 (the failure detector's level of suspicion; the default is "
+            f"8), not {shown(threshold)}"
+        )
     return threshold
 
 
@@ -65,7 +71,7 @@ class FailureDetector:
     __slots__ = ("_intervals", "deviation_s", "mean_s")
 
     def __init__(self, expected_s: float) -> None:
-        """Begin the statistics with the expected number of seconds between two heartbeats."""
+        """Create a failure detector that initially expects a heartbeat every ``expected_s`` seconds."""
         self._intervals: deque[float] = deque(maxlen=WINDOW)
         self.learn(expected_s)
 
@@ -78,13 +84,18 @@ class FailureDetector:
         self.deviation_s = max(math.sqrt(variance), MIN_DEVIATION_SHARE * self.mean_s, MIN_DEVIATION_S)
 
     def phi(self, silent_s: float) -> float:
-        """Return how suspicious a silence is: 3 means one in 1000 healthy processes is silent for so long."""
-        # The normal distribution notices a silent member sooner than the exponential distribution would.
+        """Return the suspicion level (phi) for a process that has sent no heartbeat for ``silent_s`` seconds. A phi of
+        3 means that only one healthy process in 1000 would be silent for that long.
+        """
+        # Heartbeat intervals are modelled by a normal distribution, because it detects a silent process sooner
+        # than an exponential one would.
         chance = math.erfc((silent_s - self.mean_s) / self.deviation_s / math.sqrt(2)) / 2
         return -math.log10(max(chance, 10**-MAX_PHI))
 
     def silence_s(self, phi: float) -> float:
-        """Return after how many seconds without a heartbeat a process is as suspicious as ``phi`` says."""
+        """Return the number of seconds without a heartbeat after which the suspicion level of
+        the process reaches ``phi``.
+        """
         return self.mean_s + deviations(phi) * self.deviation_s
 
 
@@ -103,37 +114,47 @@ class HeartbeatHistory:
 
     def observe(self, remaining_s: float, now: float) -> None:
         """Record that the member's lease lasts for another ``remaining_s`` seconds at the time ``now``."""
-        # If the lease was renewed since the last call, the interval between the renewals is added to the statistics.
+        # Renewals of the lease serve as heartbeats. If there was one since the last call, the interval between renewals
+        # is added to the failure detector's statistics.
         gap_s, end = now - self.looked_at, now + remaining_s
         rose = remaining_s - self.remaining_s > self.detector.mean_s / 4
         longer, self.length_s = remaining_s > 1.1 * self.length_s, max(self.length_s, remaining_s)
         self.remaining_s, self.looked_at = remaining_s, now
         if longer:
-            # The lease was already partly used up at the first listing, so its full length is known only now.
+            # The lease has more time left than ever seen before, so its length was underestimated. Restart the failure
+            # detector with the new length.
             self.detector, self.renewed_until = FailureDetector(remaining_s * EXPECTED_SHARE), end
         elif gap_s > MAX_GAP_SHARE * self.detector.mean_s:
             self.renewed_until = end
         elif rose:
             interval_s, self.renewed_until = end - self.renewed_until, end
-            # One very long silence must not make the detector patient, so limit the length that counts.
+            # Cap the heartbeat interval that the failure detector learns from, so that one very long gap does not make
+            # it slow to suspect the member.
             longest_s = self.detector.silence_s(self._threshold)
             self.detector.learn(min(max(interval_s, 0.0), longest_s))
         else:
-            # An earlier reply arrived late, which made the lease seem longer than it is.
+            # The estimate of when the member's lease ends is too high if an earlier reply arrived late,
+            # so keep the lower estimate.
             self.renewed_until = min(self.renewed_until, end)
 
     @property
     def silent_s(self) -> float:
-        """How many seconds ago the process sent its last heartbeat."""
+        """How many seconds ago the monitored group member last renewed its lease, which serves as its heartbeat."""
         return max(0.0, self.length_s - self.remaining_s)
 
     @property
     def phi(self) -> float:
-        """How suspicious the silence of a process is: 3 means one in 1000 healthy ones is silent for so long."""
-        # The value is from the last time that the members were listed.
+        """The phi-accrual suspicion level of this process, which rises the longer it sends no heartbeat.
+
+        At 3, only one healthy process in 1000 would be silent for this long.
+        """
+        # `silent_s` is the time without a heartbeat as of the last poll of the group's members, so the result
+        # does not grow between polls.
         return self.detector.phi(self.silent_s)
 
     @property
     def suspect_in_s(self) -> float:
-        """After how many more seconds without a heartbeat the process is suspected to have failed."""
+        """The number of seconds left until this process is suspected of having failed, if it
+        sends no further heartbeat.
+        """
         return self.detector.silence_s(self._threshold) - self.silent_s

@@ -26,19 +26,23 @@ log = get_logger("holdfast.group")
 
 
 def group_turnstile(engine: Capabilities, name: str) -> Turnstile:
-    """Return the queue that lists the members of a group.
+    """Return the turnstile (a named queue on the engine) that has one entry for each member of the group ``name``.
 
-    Raises `Unsupported` if the engine has no groups.
+    Raises `Unsupported` if the engine does not support groups of processes.
     """
     if not engine.groups:
-        raise Unsupported(f"the {engine.engine} engine has no groups; use another engine for them")
+        raise Unsupported(
+            f"the {engine.engine} engine has no groups (lists of live processes); use an engine that supports them"
+        )
     return Turnstile("group", check_name(name), UNBOUNDED, announces=True)
 
 
 def new_member(
     session: Session, turnstile: Turnstile, payload: bytes, ttl_s: float | None, mailbox: Mailbox | None = None
 ) -> ClaimState:
-    """Return a new request to join a group, which is not sent yet."""
+    """Create the object that tracks this process's membership in the group of processes that ``turnstile`` identifies.
+    Nothing is sent to the server yet.
+    """
     check_payload(payload)
     ttl_s = ttl_of(session.engine.capabilities, ttl_s)
     return session.new_claim_state(turnstile, 0, ttl_s, payload=payload, mailbox=mailbox)
@@ -48,7 +52,7 @@ async def join(session: Session, claim_state: ClaimState) -> None:
     """Join a group of processes, and wait for the server's confirmation."""
     try:
         while (await session.enter(claim_state, nowait=False)).state is not State.ADMITTED:
-            # The membership expired before the reply arrived, so join again.
+            # The new membership's lease expired before the server's reply arrived, so join the group again.
             pass
         session.mark_held(claim_state)
     except BaseException:
@@ -62,7 +66,9 @@ async def members(session: Session, turnstile: Turnstile, timeout_s: float | Non
 
 
 def watch(session: Session, turnstile: Turnstile) -> Watch[list[Member]]:
-    """Return an object that reports the members of a group, now and after each change."""
+    """Return a `Watch` that yields the members of the group of processes ``turnstile``, first as they are now
+    and then after each change.
+    """
     return Watch(session, turnstile, functools.partial(_look, session, turnstile))
 
 
@@ -78,7 +84,7 @@ async def _claims(session: Session, turnstile: Turnstile, give_up_at: float = NE
 
 
 class HealthCheck:
-    """Lists the members of a group regularly, to notice when one of them fails."""
+    """A monitor that polls the list of a group's members, to detect when one of these processes fails."""
 
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         self._session = session
@@ -90,7 +96,7 @@ class HealthCheck:
 
     @property
     def view(self) -> GroupView:
-        """The members of the group and their health, as they were listed last."""
+        """The most recently polled list of the group's members, with the health of each."""
         return self._roster.view
 
     async def _list(self) -> tuple[GroupView, float]:
@@ -99,11 +105,11 @@ class HealthCheck:
         return self._roster.view, self._roster.check_in_s
 
     def _on_events(self, events: list[MemberEvent]) -> None:
-        """Called when members of the group have joined, left or failed."""
+        """Handle the news that members have joined or left the group, or have failed. Does nothing by default."""
 
 
 class MemberEvents(HealthCheck):
-    """Reports one after another which members join a group, leave it or fail."""
+    """A stream of events, each of which reports that a process has joined a group, left it, or failed."""
 
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         super().__init__(session, turnstile, threshold)
@@ -113,7 +119,7 @@ class MemberEvents(HealthCheck):
         self._events.extend(events)
 
     async def next_change(self, until: float) -> tuple[MemberEvent] | None:
-        """Wait until a member joins or leaves the group or fails, and return this event."""
+        """Wait until a process joins the group, leaves it or fails, and return the event in a tuple of one item."""
         # Return None if no event comes before the time `until`.
         while not self._events:
             if await self._watch.next_change(until) is None:
@@ -121,7 +127,7 @@ class MemberEvents(HealthCheck):
         return (self._events.popleft(),)
 
     async def stop(self) -> None:
-        """Stop watching the group."""
+        """Stop watching the group for members that join, leave or fail."""
         await self._watch.stop()
 
 
@@ -153,7 +159,7 @@ class BackgroundHealthCheck(HealthCheck):
                 except HoldfastError as error:
                     if not self._session.renewer.closing:
                         log.warning(
-                            "the members' health of %s cannot be updated, will try again: %s",
+                            "cannot check the health of the members of %s, will try again: %s",
                             self._turnstile.address,
                             error,
                         )
@@ -163,10 +169,10 @@ class BackgroundHealthCheck(HealthCheck):
 
 
 class HealthBase(StaysInProcess):
-    """Which members of a group are alive, updated in the background.
+    """A view of which members of a group are alive, which is updated in the background.
 
-    The updates end when this object is closed or garbage-collected. Any thread may call the methods. They do no I/O,
-    but return what the last listing of the members showed.
+    The updates end when this object is closed or garbage-collected. The methods are thread-safe and do no I/O: they
+    answer from the member list that was last read from the engine.
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
@@ -188,7 +194,7 @@ class HealthBase(StaysInProcess):
 
     def suspects(self) -> tuple[Member, ...]:
         """Return the members of the group without a recent heartbeat, which have probably failed."""
-        # Their leases have not ended yet.
+        # These members still belong to the group, because their leases have not expired yet.
         return self._view.suspects
 
     def state_of(self, member: Member | str) -> MemberHealth:
@@ -196,8 +202,10 @@ class HealthBase(StaysInProcess):
         return self._view.state_of(member)
 
     def phi(self, member: Member | str) -> float:
-        """Return how suspicious a member's silence is: 3 means one in 1000 healthy members is silent for so long."""
-        # The result is phi: one healthy member in `10 ** phi` is silent for as long.
+        """Return the failure detector's suspicion level (phi) for a member, based on the time since its last heartbeat.
+        At 3, only one in 1000 healthy members would be silent for so long.
+        """
+        # In general, only one in `10 ** phi` healthy members would go so long without a heartbeat.
         return self._view.phi(member)
 
     @property
@@ -209,8 +217,8 @@ class HealthBase(StaysInProcess):
     def _view(self) -> GroupView:
         if self._session.abandoned:
             raise Misuse(
-                f"{self._session.abandoned}: nothing updates this view of the members' health any more; "
-                "call health() again in this process"
+                "this view of the group members' health was inherited through a fork and is no longer "
+                f"updated ({self._session.abandoned}); call health() again in this process"
             )
         return self._check.view
 

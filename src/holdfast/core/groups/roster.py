@@ -95,7 +95,7 @@ class Roster:
     """The members of a group, and which of them are alive."""
 
     def __init__(self, threshold: float, shows_renewals: bool) -> None:
-        """Create an empty list of members."""
+        """Create an empty roster, which tracks the members of a group and whether they are alive."""
         # A member becomes suspect when its phi (see `FailureDetector`) reaches `threshold`. `shows_renewals` says
         # whether the engine shows when a lease was renewed. If it does not, a member counts as alive until it is gone.
         self.view = GroupView()

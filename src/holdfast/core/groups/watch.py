@@ -25,21 +25,23 @@ LOOK_S = 5.0
 
 
 def check_in_s(runtime: Runtime, end_s: float) -> float:
-    # With a random delay, clients do not all read at the same moment.
+    # Add random jitter, so that the clients that watch the same state do not all poll the server at the same moment.
     return max(0.02, min(LOOK_S, end_s + 0.005)) + runtime.random() * 0.02
 
 
 class ReadState(Protocol[T_co]):
-    """A function that reads a watched state, such as the leader of an election."""
+    """A callable that fetches the current state of a watched object, for example who leads an election."""
 
-    # It returns the state, and the seconds until a lease may expire. The state is read again then, since no
-    # notification is sent for an expired lease.
+    # The callable returns the current value and the number of seconds until a lease may expire. The caller reads the
+    # value again at that time, because no notification is sent when a lease expires.
 
     async def __call__(self) -> tuple[T_co, float]: ...
 
 
 class ChangeSource(Protocol[T_co]):
-    """An object that reports changes one after another."""
+    """The interface of watchers, such as that of an election's leader, whose `next_change`
+    waits for one change at a time.
+    """
 
     async def next_change(self, until: float) -> tuple[T_co] | None: ...
 
@@ -47,10 +49,10 @@ class ChangeSource(Protocol[T_co]):
 
 
 class Watch(Generic[T]):
-    """Watches a state such as the leader of an election, and reports each change.
+    """A watcher that reports each change of some shared state, such as the leader of an election.
 
-    A watch always reports the latest state, but may skip earlier ones. It reads the state when the engine reports a
-    change of the queue ``turnstile``, or else every `LOOK_S` seconds.
+    It always reports the latest state, but may skip intermediate ones. It calls ``read`` whenever the engine reports
+    that a client joined or left the queue ``turnstile``, and otherwise every `LOOK_S` seconds.
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, read: ReadState[T]) -> None:
@@ -65,9 +67,10 @@ class Watch(Generic[T]):
         self._last: T | None = None
 
     async def look(self) -> T:
-        """Read the watched state and return it.
+        """Read the current value of the shared state that is being watched, such as the leader of
+        an election, and return it.
 
-        Raises `Unavailable` if the engine cannot be reached, and `Misuse` once the client is closed.
+        Raises `Unavailable` if the server cannot be reached, and `Misuse` once the client is closed.
         """
         self._session.refuse_closed()
         if not self._watching and self._turnstile.announces:
@@ -79,11 +82,13 @@ class Watch(Generic[T]):
         return found
 
     async def next_change(self, until: float = NEVER_S) -> tuple[T] | None:
-        """Wait until the watched state has changed, and return the new one in a tuple.
+        """Wait until the watched state changes, and return the new state as a one-element tuple.
 
-        The first call returns the state at once. Returns None if nothing has changed by the time ``until``, or when
-        `end` is called. While the engine cannot be reached, the call goes on trying, and raises `Unavailable` only at
-        ``until``. Errors that do not pass by themselves are raised at once.
+        The first call returns the current state at once. Return None if nothing has changed by the deadline
+        ``until``, or if `end` is called.
+
+        If the engine cannot be reached, keep retrying until the deadline, and then raise `Unavailable`. Permanent
+        errors are raised immediately.
         """
         runtime = self._session.runtime
         last_error: HoldfastError | None = None
@@ -94,7 +99,9 @@ class Watch(Generic[T]):
                 if not self._may_pass(error):
                     raise
                 if last_error is None:
-                    log.warning("cannot read %s, which is watched; will try again: %s", self._turnstile.address, error)
+                    log.warning(
+                        "cannot read %s to check it for changes; will try again: %s", self._turnstile.address, error
+                    )
                 last_error = error
                 self.look_at = runtime.now() + 0.5 + runtime.random() / 2
             else:
@@ -114,7 +121,9 @@ class Watch(Generic[T]):
         )
 
     async def _wait(self, until: float) -> bool:
-        """Wait for a notification of a change."""
+        """Wait until the engine reports that the watched state may have changed. Return False if the
+        deadline ``until`` passes first.
+        """
         runtime = self._session.runtime
         if await runtime.wait_signal(self.mailbox, until) is None:
             return False
@@ -124,7 +133,7 @@ class Watch(Generic[T]):
 
     @property
     def has_ended(self) -> bool:
-        """Whether this watch was told to end."""
+        """Whether this watch has been asked to stop reporting changes."""
         return self._ended
 
     def end(self) -> None:
@@ -133,7 +142,7 @@ class Watch(Generic[T]):
         self.mailbox.post(Signal(model.NUDGE))
 
     async def stop(self) -> None:
-        """Tell the engine to send no more notifications for this watch."""
+        """Stop watching: unsubscribe from the server's notifications about changes of the watched state."""
         if self._watching:
             self._watching = False
             await self._session.unwatch(self._turnstile, self.mailbox)

@@ -30,39 +30,43 @@ async def resolve(result: Any) -> Any:
 
 
 async def release_unused(lease: LeaseBase) -> None:
-    """Release a lock of holdfast that was acquired in vain."""
-    # If the engine does not reply at once, the lease is released in the background.
+    """Release ``lease`` in order to roll back an unsuccessful attempt to acquire two locks together."""
+    # If the engine does not confirm the release at once, the release is completed in the background.
     claim_state = lease._claim_state  # pyright: ignore[reportPrivateUsage]
     if type(claim_state) is ClaimState:
         await lease._session.undo(claim_state, 0.0)  # pyright: ignore[reportPrivateUsage]
-    else:  # a sticky lease stays with its client, to be used again
+    else:  # This is a sticky lease, which the client keeps for reuse, so `release` only hands it back to the client.
         with contextlib.suppress(HoldfastError):
             await resolve(lease.release())  # type: ignore[attr-defined]
 
 
 class ForeignLease(Protocol):
-    """One acquire of another library's lock."""
+    """A single acquisition of another library's lock, with methods to acquire, renew and release it."""
 
     marked: bool
     """Whether the server can tell this acquisition from all others, so that a late `undo` releases no later one."""
 
     async def acquire(self, timeout_s: float | None) -> bool:
-        """Acquire the lock of the other library, and return whether that succeeded in time.
+        """Acquire the wrapped lock, which belongs to a third-party library, and return whether that succeeded in time.
 
-        ``timeout_s=0`` does not wait. None waits for as long as the library does by default.
+        ``timeout_s=0`` does not wait. ``timeout_s=None`` uses that library's default timeout.
         """
         ...
 
     async def renew(self) -> bool:
-        """Renew the lock of the other library if it can expire. Return False if it was lost."""
+        """Renew this lock, which belongs to a library other than holdfast, if it can expire.
+        Return False if it was lost.
+        """
         ...
 
     async def release(self) -> None:
-        """Release the lock of the other library. Raises `LeaseLost` if it was lost."""
+        """Release this lock, which belongs to a third-party library. Raises `LeaseLost` if the lock
+        was lost while it was held.
+        """
         ...
 
     async def undo(self) -> None:
-        """Release the lock of the other library after an interrupted call."""
+        """Release this lock, which belongs to a library other than holdfast, to clean up after an interrupted call."""
         ...
 
 
@@ -82,9 +86,10 @@ async def acquire(
     timeout_s: float | None,
     block: object = None,
 ) -> Any:
-    """Acquire the lock of another library and then one of holdfast, to hold them together.
+    """Acquire another library's lock (``old``) and then holdfast's lock (by calling ``new``), to hold both together.
 
-    Returns None if one of them was not free in time. Neither lock is held then, nor after an error.
+    Returns the lease of holdfast's lock, or None if either lock was not free in time. After a timeout or an
+    error, neither lock is held.
     """
     check_timeout(timeout_s)
     now = session.runtime.now
@@ -101,7 +106,8 @@ async def acquire(
             if not await old.acquire(left_s()):
                 return None
             lease = await resolve(new(left_s()))
-            # The old lock may have expired while this client waited for the new one.
+            # The third-party library's lock (`old`) may have expired during the wait for holdfast's
+            # lock, so renew or reacquire it.
             if lease is not None and (await old.renew() or await old.acquire(0)):
                 held.push(_key(spec), PairedLease(session, old, lease), block)
                 return lease
@@ -109,29 +115,40 @@ async def acquire(
             if last(session, spec) is not pair_before:
                 pop(session, spec, block)
             if lease is None and held.top(spec.key) is not lease_before:
-                # An interrupt came just after the new lock was acquired, so find its lease here.
+                # The exception may have come after holdfast's lock was acquired but before `lease` was assigned. Look
+                # the lease up, so that it is released.
                 lease = held.top(spec.key)
             await _undo(session, old, lease)
             raise
         await _undo(session, old, lease)
         if lease is None:
             return None
-        # The other client may have the old lock and wait for the new one. Let it go first.
+        # Here the other library's lock expired while this client waited for holdfast's. Another client may hold it now
+        # and be waiting for holdfast's lock, so let that client go first, and start again.
 
 
 def last(session: Session, spec: LockSpec) -> PairedLease | None:
-    """Return the two locks that the running thread or task acquired together last, or None."""
+    """Return the pair of locks (another library's and holdfast's) that the current thread or task acquired most
+    recently for ``spec``, or None if it holds no such pair.
+    """
     pair: PairedLease | None = session.held_leases.top(_key(spec))
     return pair
 
 
 def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
-    """Remove the two locks that the running thread or task acquired together last, and return them."""
-    # If `block` is given, take the pair that this `with` block acquired. Raises `Misuse` if there is none.
+    """Remove and return the record of the current thread's or task's latest acquisition through `Both`.
+
+    `Both` acquires two locks together: one from another library, and the holdfast lock ``spec``.
+    """
+    # If a `Both` object is passed as `block`, remove instead the pair that a `with` statement on that object acquired.
+    # Raise `Misuse` if no such pair is held.
     try:
         pair: PairedLease = session.held_leases.pop(_key(spec), block)[0]
     except KeyError:
-        raise Misuse(f"this thread or task does not hold both {spec.turnstile.address} and the old lock") from None
+        raise Misuse(
+            f"this thread or task does not hold both {spec.turnstile.address} and the old lock that Both() pairs "
+            "it with"
+        ) from None
     return pair
 
 
@@ -150,7 +167,8 @@ async def release(pair: PairedLease, release_new: Callable[[], Any], error: Base
 
 async def _release_old(pair: PairedLease, error: BaseException | None) -> None:
     if pair.session.abandoned:
-        # In a forked child, the old lock belongs to the parent and must not be released.
+        # In a forked child, ``pair.old`` (the lock from another library) still belongs to the
+        # parent and must not be released.
         return
     try:
         await pair.old.release()
@@ -166,7 +184,9 @@ async def _release_old(pair: PairedLease, error: BaseException | None) -> None:
 
 
 async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
-    """Release two locks that were held together, even if the caller is interrupted."""
+    """Release a third-party library's lock (``old``) and the holdfast ``lease`` acquired with it, even if
+    the caller is interrupted.
+    """
     begun = False
 
     async def undo() -> None:
@@ -183,7 +203,8 @@ async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
             await release_unused(lease)
     finally:
         try:
-            # Some locks can only be released by the thread that holds them, so try that first.
+            # Try the release in this thread first, because some libraries' locks can only be released by the thread
+            # that holds them. The loop below, which may use another thread, runs only if this is interrupted.
             await undo()
         except BaseException as error:
             interrupt, begun = error, False
@@ -199,12 +220,18 @@ async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
 
 
 def _undo_later(session: Session, old: ForeignLease, error: Exception) -> None:
-    """Release the lock of another library in the background, after a failed attempt."""
+    """Log that releasing another library's lock failed with ``error``, and retry the release in the
+    background if that is possible.
+    """
     if old.marked:
-        log.warning("the release of the old lock failed, retrying: %s", error)
+        log.warning("the release of the old lock (the one of the third-party library) failed, retrying: %s", error)
         session.runtime.spawn(_repeat_undo(session, old), "holdfast-old-lock")
     else:
-        log.warning("the release of the old lock failed: %s", error)
+        log.warning(
+            "the release of the old lock failed and is not retried (it is the third-party lock that was "
+            "passed to Both): %s",
+            error,
+        )
 
 
 async def _repeat_undo(session: Session, old: ForeignLease) -> None:
@@ -217,11 +244,20 @@ async def _repeat_undo(session: Session, old: ForeignLease) -> None:
 
 
 def check_pair(old: Any, new: Any) -> None:
-    """Raise `Misuse` if the two locks cannot be held together."""
+    """Raise `Misuse` if `Both` cannot hold the locks ``old`` and ``new`` together.
+
+    That is the case if ``new`` is reentrant, or if both are the same lock.
+    """
     if new._spec.reentrant:
-        raise Misuse("the old lock cannot be acquired twice, so Both() cannot either: leave out reentrant=True")
+        raise Misuse(
+            "Both() cannot be reentrant, because the lock passed as old cannot be acquired twice: leave out "
+            "reentrant=True on the new lock"
+        )
     if type(old) is type(new) and old._client is new._client and old._spec.key == new._spec.key:
-        raise Misuse(f"the old lock and the new one are both {new!r}, which would wait for itself")
+        raise Misuse(
+            f"Both() needs two different locks, but old and new are the same lock, {new!r}: acquiring it twice "
+            "would make it wait for itself"
+        )
 
 
 def _key(spec: LockSpec) -> str:

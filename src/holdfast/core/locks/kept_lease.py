@@ -20,7 +20,9 @@ from ..session import Session
 
 
 class StickyUse:
-    """One use of a lock whose lease the client keeps after a release, to use it again."""
+    """One acquisition of a sticky lock. The client keeps the lock's lease after each release, so
+    successive acquisitions share it.
+    """
 
     __slots__ = ("abandoned_watch", "claim_state", "is_ending", "kept_lease", "life", "mailbox", "over")
 
@@ -29,10 +31,15 @@ class StickyUse:
     claim_state: ClaimState
 
     def __init__(self) -> None:
-        self.over = "not begun"  # "" while the lock is in use, later "released" or "given up"
-        self.is_ending = False  # the release was interrupted, so this use will be ended in the background
+        # `over` is "not begun" at first, and "" while the lock is held. Afterwards it says how this acquisition
+        # ended: "released" or "given up".
+        self.over = "not begun"
+        # This is True if the lock's release was interrupted, so that a background task has to finish it.
+        self.is_ending = False
         self.life: LeaseLife | None = None
-        self.abandoned_watch: ClaimObserver | None = None  # set when the thread or task has ended without a release
+        # This observer is set only if the thread or task ended without releasing the lock. It is notified when
+        # another client wants the lock.
+        self.abandoned_watch: ClaimObserver | None = None
 
     @property
     def ended(self) -> str:
@@ -83,41 +90,51 @@ class StickyUse:
 
 
 class KeptLease:
-    """A lease that a client keeps after its release, until another client wants the lock."""
+    """The lease of a sticky lock, which the client keeps on the server between uses until
+    another client wants the lock.
+    """
 
-    # The threads and tasks of the client use it one after another.
+    # The client's threads and tasks take turns using this one lease.
 
     __slots__ = ("_forget", "_session", "batch_s", "claim_state", "key", "queue", "user", "was_kept", "yield_at")
 
     def __init__(self, session: Session, key: str, forget: Callable[[KeptLease], None]) -> None:
-        """Create the object without a lease."""
-        # `forget` is called with this object once it has neither a lease nor a user.
+        """Set up the state for the sticky lock ``key``. No lease has been acquired for it yet."""
+        # `forget` is a callback that removes this object from its client. It is called once no lease is kept and no
+        # thread or task uses the lock.
         self._session = session
         self._forget = forget
         self.key = key
         self.batch_s = 0.0
-        self.claim_state: ClaimState | None = None  # the kept lease, whose first request may still be unanswered
+        # This tracks the lease that the client keeps between uses of the lock. The server may not have granted it yet.
+        self.claim_state: ClaimState | None = None
         self.user: StickyUse | None = None
         self.queue: deque[StickyUse] = deque()
-        self.yield_at = NEVER_S  # when this client releases the lease because other clients want it
+        # The time at which to release the kept lease, because other clients are waiting for the lock.
+        self.yield_at = NEVER_S
         self.was_kept = False
 
     def keep(self, claim_state: ClaimState) -> None:
-        """Keep this lease for the next use, instead of releasing it."""
+        """Hold on to a lease, so that this client can acquire the same lock again without a request to the server."""
         with self._session.mutex:
             self.claim_state, claim_state.observer = claim_state, self
         if claim_state.wanted:
-            # Other clients already waited when the observer was set, so report them now.
+            # Other clients began to wait for the lock before this object was registered for such
+            # notifications, so handle that now.
             self.on_wanted(claim_state)
 
     def drop(self) -> None:
-        """Forget the lease without releasing it."""
+        """Stop keeping the current lease for reuse. This only clears local state, and does not
+        release the lease on the server.
+        """
         self.claim_state, self.yield_at, self.was_kept = None, NEVER_S, False
 
-    # -- the methods of a `ClaimObserver`, called by the renewer
+    # The following methods implement `ClaimObserver`. The background loop that renews leases calls them.
 
     def on_wanted(self, claim_state: ClaimState) -> None:
-        """Release the lease soon, because another client waits for the lock."""
+        """Handle the notification that another client is waiting for this lock, by arranging
+        to release the lease soon.
+        """
         with self._session.mutex:
             if self.claim_state is claim_state:
                 self.yield_at = min(self.yield_at, self._session.runtime.now() + self.batch_s)
@@ -128,7 +145,11 @@ class KeptLease:
             user.abandoned_watch.on_wanted(claim_state)
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Return whether to release the lease now for other clients."""
+        """Return whether a lease that this client kept for reuse can now be released, and if so, stop keeping it.
+
+        It can be released if no thread or task is using it, and the time to let other clients have the
+        lock (``yield_at``) has come.
+        """
         with self._session.mutex:
             claim_state.release_at = NEVER_S
             if (
@@ -141,22 +162,26 @@ class KeptLease:
             return True
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Let the next thread or task acquire a new lease, because this one has ended."""
+        """Handle the end of the sticky lock's lease: the next waiting thread or task has to acquire a new one."""
         with self._session.mutex:
             if self.claim_state is claim_state:
                 self._pass_on(None)
 
-    # -- called by users
+    # The following methods are called by the threads or tasks that take turns using this lease.
 
     def end_use(self, use: StickyUse) -> ClaimState | None:
-        """Stop using the lease, and keep it for the next user if possible."""
-        # Otherwise return the lease's state, so that the caller releases the lease.
+        """End one thread's or task's use of a sticky lock. If possible, keep its lease for the next user in this
+        client instead of releasing it.
+        """
+        # If the lease cannot be kept for reuse, this method returns the lease's `ClaimState`, and the caller must
+        # release it on the server. Otherwise it returns None.
         with self._session.mutex:
             claim_state = use.claim_state
             if use.over:
                 return None
             if self.user is not use or claim_state.ended:
-                # The caller has to release this lease. If the lease was lost, that raises `LeaseLost`.
+                # The lease cannot be kept for reuse, so the caller has to release it. If it was lost, that
+                # release raises `LeaseLost`.
                 return claim_state
             now = self._session.runtime.now()
             if self.claim_state is not claim_state or now >= self.yield_at or claim_state.is_over(now):
@@ -165,7 +190,8 @@ class KeptLease:
             claim_state.hold_until = NEVER_S
             if claim_state.on_lost:
                 claim_state.on_lost = []
-            # The next use may begin inside `_pass_on`, so stop the reports of this use first.
+            # `life` reports the lease's events to hooks on behalf of the thread or task that has just released it.
+            # Clear it first, because `_pass_on` may hand the lease to the next thread or task at once.
             claim_state.life = None
             self._pass_on(claim_state)
             use.over = "released"
@@ -176,11 +202,15 @@ class KeptLease:
         return None
 
     def cancel_use(self, use: StickyUse) -> ClaimState | None:
-        """Stop waiting for the lease."""
+        """Cancel one thread's or task's attempt to acquire the sticky lock.
+
+        Return the state of the lock request if the caller has to release it on the server, else None.
+        """
         with self._session.mutex:
             if self.user is use:
                 claim_state = self.claim_state
-                # A lease that is being released or renewed is known only to ``use``.
+                # `self.claim_state` normally refers to the lease, but is None while the lease is being released or
+                # renewed. In that case, get the lease from `use`, the attempt that is being cancelled.
                 unkept = getattr(use, "claim_state", None) if claim_state is None else None
                 if unkept is not None or (claim_state is not None and (claim_state.ended or not claim_state.admitted)):
                     self._pass_on(None)
@@ -193,8 +223,11 @@ class KeptLease:
             return None
 
     def _pass_on(self, claim_state: ClaimState | None) -> None:
-        """Let the next thread or task of this process use the lease. If none waits, keep the lease."""
-        # `claim_state` is None if the lease has ended. Then the next user acquires a new one.
+        """Hand a sticky lock's lease to the next thread or task of this process that waits for it. If none
+        waits, keep the lease for later.
+        """
+        # `claim_state` is None if the lease has ended. The next thread or task then has to acquire a
+        # new lease from the engine.
         if claim_state is None:
             self.drop()
         queue = self.queue
@@ -211,12 +244,15 @@ class KeptLease:
         elif self.yield_at < NEVER_S:
             self.schedule_release(claim_state)
         elif claim_state.renews and not self.was_kept:
-            # Some engines tell only in reply to a renewal that other clients wait, so renew the lease soon.
+            # The lock stays held for reuse until another client wants it. Some engines report waiting clients only in
+            # the reply to a renewal, so renew soon to find out.
             self.was_kept = True
             claim_state.due = min(claim_state.due, self._session.runtime.now())
             self._session.renewer.reschedule(claim_state)
 
     def schedule_release(self, claim_state: ClaimState) -> None:
-        """Release the lease soon in the background, unless it is in use then."""
+        """Schedule the background release of a lease that this client has kept for reuse. It is not released if a
+        thread or task is using it at that time.
+        """
         claim_state.release_at = self.yield_at
         self._session.renewer.reschedule(claim_state)

@@ -21,7 +21,7 @@ LeaseState = Literal["HELD", "UNSURE", "LOST", "RELEASED"]
 
 
 def new_claim_state(session: Session, spec: LockSpec) -> ClaimState:
-    """Return a new attempt to acquire a lock, before anything is sent to the server."""
+    """Create the object that tracks one attempt to acquire a lock. Nothing is sent to the server yet."""
     # The caller has to create the user's lease object before it sends the first request, so that an interrupt leaves no
     # lock behind.
     return session.new_claim_state(spec.turnstile, spec.weight, spec.ttl_s, spec.renew, spec.max_hold_s, spec.payload)
@@ -59,7 +59,8 @@ async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
         claim_state.handle = None
         claim_state.report("refused")
         if claim_state.first_sent is not None:
-            # A delayed request of an earlier attempt may still acquire the lock, so release it.
+            # The lock was refused, but an earlier copy of the request may still be in transit and acquire it later.
+            # Send a release to cancel that copy.
             await session.undo(claim_state, 0.0)
         return False
     session.mark_held(claim_state)
@@ -67,28 +68,34 @@ async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
 
 
 def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[Any, bool]:
-    """Remove the last acquire of a lock by the running thread or task, and return its lease.
+    """Remove the record of the current thread's or task's most recent acquisition of the lock ``spec``.
 
-    Raises `Misuse` if there is none.
+    Return its lease, and whether the caller has to release it. If ``block`` (a lock object) is given, remove the
+    acquisition made by its ``with`` block instead. Raises `Misuse` if there is no such acquisition.
     """
     try:
         return session.held_leases.pop(spec.key, block)
     except KeyError:
         raise Misuse(
-            f"this thread or task holds no {spec.turnstile.address}; to release a lease of another thread or task, "
-            "call release() of that lease object"
+            f"this thread or task holds no {spec.turnstile.address}, so it has nothing to release; to release "
+            "a lock that another thread or task holds, call release() on its lease object"
         ) from None
 
 
 def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, in_block: bool) -> Strategy:
-    """Return how to wait for the lock. Raise an error if the running thread or task would wait for itself."""
+    """Return the waiting strategy with which the current thread or task should acquire the lock ``spec``.
+
+    If it already holds the lock and would deadlock, raise `Misuse`, or `AcquireTimeout` if the call has a timeout and
+    is not entering a ``with`` block (``in_block``).
+    """
     held = session.held_leases
     own = held.leases(spec.key)
     other_side = held.leases(spec.other_side) if spec.other_side else []
     if not own and not other_side:
         return spec.strategy
     check_timeout(timeout_s)
-    # If the thread's own lease ends by itself, the thread can wait for that.
+    # This thread or task already holds the lock. But if its lease is going to expire by itself, waiting for the
+    # lock again does not deadlock.
     if not in_block and any(lease._ends_by_itself for lease in [*own, *other_side]):  # pyright: ignore[reportPrivateUsage]
         return spec.strategy
     if other_side and spec.weight == 1:
@@ -104,22 +111,30 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
 
 
 class _ReadAgain:
-    """Acquires a read-write lock for reading once more, although a writer waits for it."""
+    """A waiting strategy for a thread or task that already holds a read lock and acquires it again. It raises `Misuse`
+    instead of queueing behind a waiting writer, which would deadlock.
+    """
 
-    # It must not queue behind a writer, who waits for this thread or task.
+    # The new read request must not queue behind a waiting writer. The writer waits for this thread or
+    # task, so that would deadlock.
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
         if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is not State.ADMITTED:
             raise Misuse(
-                f"this thread or task already holds {claim_state.turnstile.address} for reading, and a writer waits "
-                "for that: reentrant=True allows acquiring it again"
+                f"this thread or task already holds {claim_state.turnstile.address} for reading, and a writer "
+                "waits for it, so acquiring it again would deadlock: reentrant=True allows acquiring it again"
             )
 
 
 def claim_state_of(session: Session, lease: LeaseBase) -> ClaimState:
-    """Return the internal state of a lease. Raises `Misuse` if another client acquired the lease."""
+    """Return the `ClaimState` that tracks ``lease`` inside the client. Raises `Misuse` if the lease was acquired by
+    another client than that of ``session``.
+    """
     if not isinstance(lease, LeaseBase):  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise Misuse(f"a cell is opened under a lease, not under {lease!r}")
+        raise Misuse(
+            f"a cell is opened under a lease, not under {lease!r}: pass the lease that acquiring a lock "
+            "returned, since only a lock's holder may write to a cell"
+        )
     if lease._session is not session:  # pyright: ignore[reportPrivateUsage]
         lease._session.refuse_fork()  # pyright: ignore[reportPrivateUsage]
         raise Misuse("this lease belongs to another client; open the cell through the client that acquired the lease")
@@ -127,8 +142,11 @@ def claim_state_of(session: Session, lease: LeaseBase) -> ClaimState:
 
 
 def hand_out(lease: L) -> L:
-    """Keep a lock held even if the lease object is garbage-collected."""
-    # Until now, the lock was released if the lease object was garbage-collected, since that meant an interrupt.
+    """Mark ``lease`` as handed over to the application, and return it. From now on, the lock stays held even if the
+    lease object is garbage-collected.
+    """
+    # If a lease object is garbage-collected before the user receives it, the acquisition was interrupted, so the lock
+    # is released. `handle` is the weak reference that detects this; dropping it turns that off.
     lease._claim_state.handle = None  # pyright: ignore[reportPrivateUsage]
     return lease
 
@@ -191,7 +209,7 @@ class LeaseBase(OneInProcess):
 
     @property
     def wanted(self) -> bool:
-        """Whether other clients wait for this lease. This is a hint, which may come late."""
+        """Whether other clients are waiting for this lock. The information is advisory, and may arrive with a delay."""
         return self._claim_state.wanted
 
     def ensure_held(self) -> None:
@@ -207,7 +225,7 @@ class LeaseBase(OneInProcess):
         if state == "UNSURE":
             raise LeaseLost(f"the lease on {address} could not be renewed and may be lost soon")
         if state == "RELEASED":
-            raise LeaseLost(f"the lease on {address} was {self._claim_state.ended} before")
+            raise LeaseLost(f"the lease on {address} is no longer held: it was {self._claim_state.ended} before")
         raise LeaseLost(lost_message(self._claim_state, "it expired"))
 
     def on_lost(self, callback: Callable[[], Any]) -> None:
@@ -242,14 +260,19 @@ async def wait_lost(session: Session, claim_state: ClaimState, timeout_s: float 
 
 
 async def detach(session: Session, claim_state: ClaimState) -> str:
-    """Stop renewing a lease, and return a text with which another process can take it over."""
+    """Stop renewing a lease without releasing it. Return a string that another process can
+    use to take the lease over.
+    """
     engine = session.engine.capabilities
     if engine.ttl_s is not None or engine.tied:
         raise Unsupported(
             f"on {engine.engine} a lease ends with its client's session: it cannot be handed to another process"
         )
     if type(claim_state) is not ClaimState:
-        raise Misuse("a sticky lease stays with its client; acquire the lock with sticky=False to hand its lease over")
+        raise Misuse(
+            "a sticky lease, which its client keeps for reuse, cannot be handed to another process; acquire the "
+            "lock with sticky=False to hand its lease over"
+        )
     if claim_state.ended or claim_state.is_over(session.runtime.now()):
         raise LeaseLost(lost_message(claim_state))
     if session.renewer.helper is not None:
@@ -259,7 +282,8 @@ async def detach(session: Session, claim_state: ClaimState) -> str:
     try:
         status = await session.renew_one(claim_state)
     except BaseException:
-        # This process is the owner again. The next renewal tells the engine.
+        # The lease could not be prepared for handing to another process, so this process keeps it. Restore the address
+        # at which it receives notifications. The next renewal sends that address to the engine.
         claim_state.claim = claim_state.claim._replace(inbox=inbox)
         if session.renewer.helper is not None:
             session.renewer.helper.add(claim_state)

@@ -21,7 +21,7 @@ _NAMED = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEY
 
 
 class CalledFunction(NamedTuple):
-    """A function, with the arguments that were bound to it before a call."""
+    """A function that a lock decorates, with its signature and any arguments that were bound to it in advance."""
 
     function: Callable[..., Any]
     signature: inspect.Signature
@@ -41,7 +41,9 @@ class CalledFunction(NamedTuple):
         return kinds.get(inspect.Parameter.VAR_KEYWORD, "")
 
     def arguments(self, args: tuple[Any, ...], keywords: dict[str, Any]) -> dict[str, Any]:
-        """Return the arguments of a call by name, defaults included."""
+        """Return a dict that maps each parameter of the decorated function to its value in a call with ``args`` and
+        ``keywords``. Default values are included.
+        """
         args, keywords = (*self.args, *args), {**self.keywords, **keywords}
         try:
             bound = self.signature.bind(*args, **keywords)
@@ -59,7 +61,9 @@ def is_method_object(function: object) -> bool:
 
 
 def decorate_inside(decorator: Callable[..., Any], method: Any) -> Any:
-    """Return a class method or static method whose function is decorated."""
+    """Apply ``decorator`` to the function inside ``method``, a `classmethod` or `staticmethod` object, and return the
+    result wrapped in the same way.
+    """
     return type(method)(decorator(method.__func__))
 
 
@@ -79,7 +83,7 @@ def call_namer(name: str, function: Callable[..., Any]) -> Callable[..., str] | 
     called = _function_with(set(roots), function)
     for root, field in roots.items():
         if root not in called.signature.parameters and not (called.extra and root.isidentifier()):
-            raise Misuse(f"{{{field}}} in the name {name!r} is no parameter of {_title(called)}")
+            raise Misuse(f"the placeholder {{{field}}} in the name {name!r} is not a parameter of {_title(called)}")
 
     has_warned = False
 
@@ -88,11 +92,17 @@ def call_namer(name: str, function: Callable[..., Any]) -> Callable[..., str] | 
         arguments = called.arguments(args, kwargs)
         for root, field in roots.items():
             if root not in arguments:
-                raise Misuse(f"{{{field}}} in the name {name!r} is no argument of this call of {_title(called)}")
+                raise Misuse(
+                    f"the placeholder {{{field}}} in the lock name {name!r} matches no argument of this call of "
+                    f"{_title(called)}"
+                )
         try:
             filled = name.format_map(arguments)
         except (AttributeError, LookupError, TypeError, ValueError) as error:
-            raise Misuse(f"the name {name!r} does not fit the arguments of {_title(called)}: {error!r}") from error
+            raise Misuse(
+                f"the placeholders in the lock name {name!r} cannot be filled from the arguments of "
+                f"{_title(called)}: {error!r}"
+            ) from error
         if not has_warned and _ADDRESS.search(filled):
             has_warned = True
             log.warning(
@@ -114,7 +124,8 @@ def _function_with(names: set[str], function: Callable[..., Any]) -> CalledFunct
     keywords: dict[str, Any] = {}
     is_wrapped = False
     while True:
-        # A partial object may have the attributes of a wrapped function, too, but not that function's parameters.
+        # Check for a partial object first: it may carry `__wrapped__` like a decorator's wrapper, but does not take the
+        # same parameters as the wrapped function.
         if isinstance(function, functools.partial):
             args, keywords = (*function.args, *args), {**function.keywords, **keywords}
             function = function.func

@@ -89,7 +89,11 @@ class LockSpec:
 
     @property
     def other_side(self) -> str:
-        """The key of the write side for the read side of a read-write lock, and the other way round."""
+        """The key under which the opposite side of a read-write lock is tracked: the write lock for a
+        read lock, and vice versa.
+
+        It is empty for other kinds of locks.
+        """
         if self.turnstile.kind != "rwlock":
             return ""
         return f"{1 if self.weight == UNBOUNDED else UNBOUNDED} {self.turnstile.address}"
@@ -106,22 +110,27 @@ def mutex(engine: Capabilities, name: str, options: dict[str, Any]) -> LockSpec:
 
 @lru_cache(maxsize=1024)
 def plain_mutex(engine: Capabilities, name: str) -> LockSpec:
-    """Return the settings of a lock with default options."""
+    """Return the `LockSpec` (validated options) of an exclusive lock called ``name``, with all
+    options at their defaults.
+    """
     return mutex(engine, name, {})
 
 
 def reader(engine: Capabilities, name: str, options: dict[str, Any]) -> LockSpec:
-    """Return the settings of the read side of a read-write lock."""
+    """Validate ``options``, and return the `LockSpec` for acquiring the read-write lock ``name`` as a reader."""
     return _checked(engine, Turnstile("rwlock", check_name(name), UNBOUNDED), 1, options)
 
 
 def writer(engine: Capabilities, name: str, options: dict[str, Any]) -> LockSpec:
-    """Return the settings of the write side of a read-write lock."""
+    """Check ``options``, and return the `LockSpec` for acquiring the read-write lock ``name`` as a writer."""
     return _checked(engine, Turnstile("rwlock", check_name(name), UNBOUNDED), UNBOUNDED, options)
 
 
 def semaphore(engine: Capabilities, name: str, permits: int, weight: int, options: dict[str, Any]) -> LockSpec:
-    """Return the settings of a semaphore."""
+    """Validate the arguments for a semaphore, and return them as a `LockSpec`.
+
+    ``permits`` is the semaphore's size, and ``weight`` is the number of permits that each acquisition takes.
+    """
     if not isinstance(permits, int) or not 1 <= permits < UNBOUNDED:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"permits must be a whole number from 1 to {UNBOUNDED - 1}, not {shown(permits)}")
     if not isinstance(weight, int) or not 1 <= weight <= permits:  # pyright: ignore[reportUnnecessaryIsInstance]
@@ -134,7 +143,9 @@ def _checked(engine: Capabilities, turnstile: Turnstile, weight: int, options: d
     options.setdefault("ttl_s", ttl_of(engine, None))
     spec = LockSpec(turnstile, weight, **options)
     if turnstile.capacity > 1 and not engine.weighted:
-        raise Unsupported(f"the {engine.engine} engine has exclusive locks only, and no {turnstile.kind}")
+        raise Unsupported(
+            f"the {engine.engine} engine has exclusive locks only, so it cannot provide a {turnstile.kind}"
+        )
     check_ttl(engine, spec.ttl_s)
     check_timeout(spec.timeout_s)
     if spec.max_hold_s is not None and not (_is_number(spec.max_hold_s) and 0 < spec.max_hold_s < math.inf):
@@ -144,14 +155,15 @@ def _checked(engine: Capabilities, turnstile: Turnstile, weight: int, options: d
     if spec.on_unsure not in ("pass", "raise"):
         raise Misuse(f"on_unsure must be 'pass' or 'raise', not {shown(spec.on_unsure)}")
     if isinstance(spec.strategy, type) or not hasattr(spec.strategy, "take"):
-        raise Misuse(f"strategy is Queue(), Adaptive(), Backoff(), Poll() or Spin(), not {shown(spec.strategy)}")
+        raise Misuse(f"strategy must be Queue(), Adaptive(), Backoff(), Poll() or Spin(), not {shown(spec.strategy)}")
     if spec.sticky and turnstile.kind != "lock":
         raise Misuse(
-            f"sticky is for lock() only: a {turnstile.kind} that is kept after its release would block other clients"
+            f"sticky is for lock() only, not for a {turnstile.kind}: with sticky=True the client keeps it on "
+            "the server after you release it, which would block other clients"
         )
     batch_s = spec.batch_s
     if batch_s is not None and not (spec.sticky and _is_number(batch_s) and 0 <= batch_s < math.inf):
-        raise Misuse(f"batch_s goes with sticky=True and is 0 seconds or more, not {shown(batch_s)}")
+        raise Misuse(f"batch_s requires sticky=True and must be 0 seconds or more, not {shown(batch_s)}")
     check_payload(spec.payload)
     return spec
 
@@ -199,7 +211,7 @@ def ttl_of(engine: Capabilities, ttl_s: float | None) -> float:
 
 
 def check_ttl(engine: Capabilities, ttl_s: float, option: str = "ttl_s") -> None:
-    """Raise `Misuse` if the server cannot keep leases of this length."""
+    """Raise `Misuse` unless the lease length ``ttl_s`` is between the engine's minimum and one year."""
     # `option` is the name of the setting for the message.
     if not _is_number(ttl_s) or not engine.min_ttl_s <= ttl_s <= 86_400 * 366:
         raise Misuse(
@@ -224,12 +236,14 @@ def deadline(runtime: Runtime, timeout_s: float | None) -> float:
 
 
 def timeout_until(runtime: Runtime, give_up_at: float) -> float | None:
-    """Return the timeout for a call that has to give up at this time; None if the time is infinite."""
+    """Convert the deadline ``give_up_at`` to a timeout in seconds from now. Return None if the deadline is infinite."""
     return None if give_up_at == NEVER_S else max(0.0, give_up_at - runtime.now())
 
 
 def check_patience(patience_s: float) -> float:
-    """Raise `Misuse` unless ``patience_s`` is a positive number of seconds, else return it."""
+    """Return ``patience_s``, the number of seconds for which a client retries a failed request. Raise `Misuse` unless
+    it is a positive, finite number.
+    """
     if not (_is_number(patience_s) and 0 < patience_s < math.inf):
         raise Misuse(f"patience_s must be above 0 seconds and finite, not {shown(patience_s)}")
     return patience_s
@@ -246,4 +260,7 @@ def check_payload(payload: bytes) -> None:
     if not isinstance(payload, bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"payload must be bytes, not {type(payload).__name__}")
     if len(payload) > MAX_PAYLOAD:
-        raise Misuse(f"payload must be at most {MAX_PAYLOAD} bytes, not {len(payload)}; put more into a cell")
+        raise Misuse(
+            f"payload must be at most {MAX_PAYLOAD} bytes, not {len(payload)}; store larger data in a cell (see "
+            "Client.cell)"
+        )

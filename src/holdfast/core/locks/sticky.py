@@ -27,7 +27,9 @@ released."""
 
 
 class StickyLeases:
-    """The leases that a client keeps after their release, to acquire the same locks again without I/O."""
+    """A client's sticky leases: leases that it keeps after the user has released the lock, so that it can acquire the
+    same lock again without I/O.
+    """
 
     def __init__(self, session: Session) -> None:
         self.session = session
@@ -35,8 +37,11 @@ class StickyLeases:
         self._kept: dict[str, KeptLease] = {}
 
     def reuse(self, use: StickyUse, spec: LockSpec) -> bool:
-        """Acquire a lock again whose lease this client has kept. Return False if there is none, or if it is in use."""
-        # Return False if there is none, or if it is in use.
+        """Try to reacquire a sticky lock without I/O, using the lease that this client kept after the last release.
+
+        Return False if no lease was kept, or if it is in use, close to expiry, or due to be
+        released for another client.
+        """
         with self.session.mutex:
             kept = self._kept.get(spec.key)
             if kept is None or kept.user is not None or (claim_state := kept.claim_state) is None:
@@ -56,8 +61,9 @@ class StickyLeases:
         return True
 
     async def acquire(self, use: StickyUse, spec: LockSpec, timeout_s: float | None) -> None:
-        """Wait until nobody else in this client uses the lock."""
-        # Then acquire it, or reuse the lease that was kept. Raises `AcquireTimeout`, `Unavailable` or `Misuse`.
+        """Acquire a sticky lock, after waiting until no other thread or task of this client uses it."""
+        # The lease that the client kept from the last use is reused if possible; otherwise a new one is requested.
+        # Raises `AcquireTimeout`, `Unavailable` or `Misuse`.
         check_timeout(timeout_s)
         deadline = NEVER_S if timeout_s is None else self.now() + timeout_s
         use.life = self.session.new_life()
@@ -73,7 +79,11 @@ class StickyLeases:
             raise
 
     async def try_acquire(self, use: StickyUse, spec: LockSpec) -> bool:
-        """Acquire a lock if nobody uses it now. Return whether it was acquired."""
+        """Try to acquire a sticky lock without waiting, and return whether that succeeded. If the client has kept the
+        lease from an earlier use, that lease is reused.
+
+        ``use`` tracks this acquisition, and ``spec`` describes the lock.
+        """
         use.life = self.session.new_life()
         try:
             acquired = self._join(use, spec, waits=False) and (
@@ -111,7 +121,8 @@ class StickyLeases:
                 )
 
     def _is_user(self, use: StickyUse) -> bool:
-        # `_pass_on` wakes this thread or task before it changes ``user``, so wait for the mutex.
+        # When one thread passes the lease to the next, it wakes that thread before it updates `user`. Take the
+        # mutex to wait for that update.
         with self.session.mutex:
             return use.kept_lease.user is use
 
@@ -146,12 +157,14 @@ class StickyLeases:
 
     async def _new_claim_state(self, use: StickyUse, spec: LockSpec, deadline: float) -> ClaimState:
         if not self.session.listening:
-            # Without notifications, this client would not learn that others want the lock.
+            # The client keeps this lock after use until another client wants it, and only a
+            # notification can tell it so.
             await self.session.listen(deadline)
         claim_state = leases.new_claim_state(self.session, spec)
         use.claim_state, claim_state.life = claim_state, use.life
         use.kept_lease.batch_s = spec.batch_s or 0.0
-        # Store the claim before its request is sent, so that an interrupt cannot lose it.
+        # Remember the lock request before it is sent, so that the lock can still be released if the caller is
+        # interrupted (by Ctrl-C, for example).
         use.kept_lease.keep(claim_state)
         with self.session.mutex:
             if len(self._kept) > MOST_KEPT:
@@ -176,14 +189,17 @@ class StickyLeases:
 
 
 def _lasts(claim_state: ClaimState, now: float) -> bool:
-    """Return whether at least a third of the lease's time is left."""
+    """Return whether a lease is still valid and has more than a third of its ttl left."""
     return claim_state.deadline - now > claim_state.claim.ttl_s / 3 and not claim_state.ended
 
 
 class StickyBase(LeaseBase):
-    """One use of a lock whose lease the client keeps after a release, to use it again."""
+    """The base class of the lease objects of sticky locks. An instance stands for one acquisition.
 
-    # Subclasses add the methods that do I/O.
+    After a sticky lock is released, the client keeps the underlying lease so that it can reuse it.
+    """
+
+    # This base class does no I/O. Subclasses add the methods that talk to the server.
 
     __slots__ = ()
 
@@ -194,10 +210,13 @@ class StickyBase(LeaseBase):
 
     @property
     def token(self) -> int:
-        """Raise `Misuse`, because this kind of lease has no fencing token."""
+        """Raise `Misuse`: a sticky lease is reused for many acquisitions, so it has no fencing token
+        that could tell them apart.
+        """
         raise Misuse(
-            "a sticky lease has the same token each time this process uses it, so the token cannot protect data "
-            "outside holdfast: use sticky=False for that. A cell is protected, because each use opens it again"
+            "a sticky lease has the same token each time this process uses it, so the token cannot protect "
+            "data outside holdfast: use sticky=False if you need a fencing token (data stored with "
+            "Client.cell is protected either way)"
         )
 
     @property
@@ -208,18 +227,21 @@ class StickyBase(LeaseBase):
         try:
             return self._claim_state.kept_lease.end_use(self._claim_state)
         except BaseException:
-            # The release was interrupted, so end this use in the background.
+            # An exception such as KeyboardInterrupt has interrupted the release, so finish it in the background.
             self._abandon(self._claim_state)
             raise
 
     def _abandon(self, use: StickyUse) -> None:
-        """Release this lease in the background, unless it was released before."""
+        """Finish the acquisition ``use`` in the background, by releasing the lock or cancelling the wait for it. Do
+        nothing if it has already ended.
+        """
         orphan = self._session.renewer.orphan
         if use.over:
             return
         use.is_ending = True
         if not hasattr(use, "claim_state"):
-            # The use never began, because its attempt to get the lock was interrupted twice.
+            # The caller never got the lock: its attempt to acquire it was interrupted, and then interrupted a second
+            # time. Cancel that attempt in the background.
             orphan(None, functools.partial(use.kept_lease.cancel_use, use))
         elif not use.claim_state.ended:
             orphan(use.claim_state, functools.partial(use.kept_lease.end_use, use))
@@ -227,12 +249,15 @@ class StickyBase(LeaseBase):
     def _held_claim_state(self) -> ClaimState:
         use = self._claim_state
         if use.ended:
-            raise LeaseLost(f"this use of the sticky lease on {use.turnstile.address} was {use.ended} before")
+            raise LeaseLost(
+                f"the sticky lease on {use.turnstile.address} cannot be used any more, because it was already "
+                f"{use.ended}: acquire the lock again"
+            )
         return use.claim_state
 
     def __del__(self) -> None:
         """Release the lock if the user has not done so."""
-        # A finalizer may run at any moment, even before this object has a ``_claim_state``.
+        # The finalizer may run on a partly initialised object that has no ``_claim_state`` yet.
         use: StickyUse | None = getattr(self, "_claim_state", None)
         if use is not None:
             self._abandon(use)

@@ -22,10 +22,12 @@ it would have to check each of them once notifications begin to arrive."""
 
 
 class Strategy(Protocol):
-    """A way to wait for a lock."""
+    """The interface of a strategy for waiting until a lock is free, such as queueing or retrying with backoff."""
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
-        """Wait until this client has the lock. Raises `AcquireTimeout` if that takes too long."""
+        """Wait until the lock request ``claim_state`` is granted. Raises `AcquireTimeout` if
+        ``deadline`` passes first.
+        """
         ...
 
 
@@ -49,14 +51,18 @@ class Queue:
         listened = session.listening
         status = await session.enter(claim_state, nowait=False, give_up_at=deadline)
         if status.state is not State.ADMITTED and (await session.listen(deadline) or not listened):
-            # The lock may have become free before this client listened, so ask for the status again.
+            # The lock may have been granted before this client subscribed to notifications,
+            # so ask for the status again.
             status = await session.renew_one(claim_state, deadline)
-        # After a lost reply, a notification may be about an expired claim with the same id, and is not trusted.
+        # If an earlier request got no reply, a notification that grants the lock may refer to an expired queue entry
+        # with the same id. In that case, do not rely on notifications alone.
         trusts = not claim_state.unknown
         while status.state is not State.ADMITTED:
-            if status.state is not State.WAITING:  # the claim expired after a long pause, or the engine lost its data
+            if status.state is not State.WAITING:
+                # Queue again, because the client's place in the queue expired during a long pause,
+                # or the engine lost its data.
                 status = await session.enter(claim_state, nowait=False, give_up_at=deadline)
-                trusts = False  # a late notification may be about the expired claim
+                trusts = False  # a delayed "lock granted" notification could refer to the expired request
                 continue
             signal = await session.runtime.wait_signal(claim_state.mailbox, deadline)
             if signal is None:
@@ -145,7 +151,8 @@ class Backoff:
     def __post_init__(self) -> None:
         if not 0 < self.first_s <= self.most_s:
             raise Misuse(
-                f"first_s must be above 0 and at most most_s, not first_s={self.first_s!r}, most_s={self.most_s!r}"
+                f"first_s must be above 0 and no greater than most_s, not first_s={self.first_s!r}, "
+                f"most_s={self.most_s!r}"
             )
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
@@ -173,10 +180,14 @@ class Adaptive:
     def __post_init__(self) -> None:
         if not 0 < self.spin_s <= 1:
             raise Misuse(
-                f"spin_s must be above 0 seconds and at most 1, not {shown(self.spin_s)}; Queue() does not spin"
+                f"spin_s must be above 0 seconds and at most 1, not {shown(self.spin_s)}; to wait without "
+                "spinning, use Queue()"
             )
         if not (isinstance(self.most_asks, int) and 1 <= self.most_asks <= 1000):  # pyright: ignore[reportUnnecessaryIsInstance]
-            raise Misuse(f"most_asks must be a whole number from 1 to 1000, not {shown(self.most_asks)}")
+            raise Misuse(
+                "most_asks must be a whole number from 1 to 1000 (the number of quick attempts to get the lock "
+                f"before queueing), not {shown(self.most_asks)}"
+            )
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
         runtime = session.runtime

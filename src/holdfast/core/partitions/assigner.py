@@ -38,9 +38,9 @@ dies meanwhile, the others have to wait for the end of this lease."""
 
 
 async def read(session: Session, group: Turnstile, timeout_s: float | None) -> Assignment:
-    """Return which process should own each partition.
+    """Fetch the current assignment of partitions to the processes in ``group`` from the engine.
 
-    Raises `Misuse` if the processes use a different number of partitions.
+    Raises `Misuse` if these processes use a different number of partitions than the caller.
     """
     requests: list[Any] = [session.engine.look(group), session.engine.read(group.address, [])]
     snapshot, cell = await session.call_many(requests, deadline(session.runtime, timeout_s))
@@ -49,7 +49,9 @@ async def read(session: Session, group: Turnstile, timeout_s: float | None) -> A
 
 
 async def members(session: Session, group: Turnstile, timeout_s: float | None) -> list[Participant]:
-    """Return the members that share the partitions now, in the order of joining, with their present weights."""
+    """Return the processes that currently share the partitions of ``group``, in the order in which they joined,
+    with their current weights.
+    """
     requests: list[Any] = [session.engine.look(group), session.engine.read(group.address, [])]
     snapshot, cell = await session.call_many(requests, deadline(session.runtime, timeout_s))
     asked = {one.member: one.weight for one in loaded(cell.value, group.capacity).preferences}
@@ -57,7 +59,9 @@ async def members(session: Session, group: Turnstile, timeout_s: float | None) -
 
 
 async def owners(session: Session, group: Turnstile, timeout_s: float | None) -> dict[int, str]:
-    """Return which process owns each partition now. Partitions without an owner are left out."""
+    """Return a dict that maps each partition's number to the process that owns it now. Partitions
+    without an owner are left out.
+    """
     turnstiles = [partition_turnstile(group.name, partition) for partition in range(group.capacity)]
     looks = [session.engine.look(turnstile) for turnstile in (group, *turnstiles)]
     snapshot, *found = await session.call_many(looks, deadline(session.runtime, timeout_s))
@@ -68,7 +72,8 @@ async def owners(session: Session, group: Turnstile, timeout_s: float | None) ->
 class Assigner(PartitionObserver):
     """Assigns partitions to processes whenever one of them joins or leaves."""
 
-    # Every member runs an assigner. It acts only if no member that joined earlier has done so.
+    # Every process that shares the partitions runs an `Assigner`. They act in order of seniority: each one makes a new
+    # assignment only if no process that joined earlier has done so.
 
     def __init__(self, session: Session, group: Turnstile, ttl_s: float, mailbox: Mailbox) -> None:
         super().__init__(session, group, mailbox)
@@ -76,7 +81,11 @@ class Assigner(PartitionObserver):
         self._ttl_s = ttl_s if engine.ttl_s is not None else max(engine.min_ttl_s, min(ttl_s, LOCK_TTL_S))
 
     def act_at(self) -> float:
-        """Return when to assign the partitions, unless another process does it first."""
+        """Return the time at which this process should next reassign the partitions, or check on
+        those that are changing owner.
+
+        Another process may do the work first.
+        """
         return min(self._make_at(), self.transfers.check_at if self._outdated_since == NEVER_S else NEVER_S)
 
     def _make_at(self) -> float:
@@ -85,20 +94,25 @@ class Assigner(PartitionObserver):
     def _due_at(self) -> float:
         if self._outdated_since < NEVER_S:
             if self._is_deserted:
-                # Nobody owns any partition, so do not wait for more members.
+                # No partition has an owner at the moment, so assign them at once instead of waiting
+                # for more processes to join.
                 return self._outdated_since
             return max(self._outdated_since, min(self._quiet_at, self._outdated_since + QUIET_MOST_S))
         if self._epoch != self.known.epoch:
-            # Members that have read only their own share cannot replace absent members.
+            # This process knows only which partitions it was given itself in the latest assignment. Without the full
+            # assignment, it cannot reassign the partitions of absent processes.
             return NEVER_S
         return min((self._away_since[worker.name] + worker.grace_s for worker in self.known.away()), default=NEVER_S)
 
     async def act(self) -> None:
-        """Assign the partitions to the present processes if that is due."""
+        """Do the work that is due: reassign the partitions to the current members, or check whether moved partitions
+        have reached their new owners.
+        """
         now = self._session.runtime.now()
         if self._make_at() <= now:
             if not self._is_fresh:
-                # Listing the members takes time, so do it before taking the lock.
+                # Reading the current list of processes takes time, so do it before acquiring the lock under which
+                # partitions are reassigned.
                 self._list_at = 0.0
                 await self.look()
                 if self._make_at() > self._session.runtime.now():
@@ -111,8 +125,10 @@ class Assigner(PartitionObserver):
             await self.transfers.check()
 
     async def change(self, change: Callable[[Assignment], Assignment], why: str) -> None:
-        """Change which process owns which partition, and publish the result."""
-        # `why` is the reason for the history.
+        """Update the stored assignment of partitions to processes, while holding the lock that protects it. ``change``
+        receives the current assignment and returns the new one.
+        """
+        # `why` describes the reason for the change, and is recorded in the history of assignments.
         claim_state = self._session.new_claim_state(self._lock, 1, self._ttl_s)
         await leases.acquire(self._session, claim_state, Queue(), None)
         await self._assign(claim_state, change, why)
@@ -167,7 +183,9 @@ class Assigner(PartitionObserver):
                 await session.release(claim_state)
 
     def _warn_of_ownerless(self, before: Assignment, after: Assignment) -> None:
-        """Log a warning if partitions have lost their owner because no present member accepts them."""
+        """Log a warning about partitions that have an owner in ``before`` but none in ``after``, because every process
+        in the group has declined them.
+        """
         lost = [
             str(partition)
             for partition, (old, new) in enumerate(zip(before.places, after.places, strict=True))
@@ -175,14 +193,14 @@ class Assigner(PartitionObserver):
         ]
         if lost:
             log.warning(
-                "partitions of %s have no owner, since every member has declined them: %s (%s)",
+                "some partitions of %s have no owner, since every member has declined them: %s (last change: %s)",
                 self._group.name,
                 _listed(lost),
                 after.history[-1].why,
             )
 
     def _is_due(self) -> bool:
-        """Return whether the partitions have to be assigned again."""
+        """Return whether it is time to recompute which process should own each partition."""
         return self._outdated_since < NEVER_S or self._due_at() <= self._session.runtime.now()
 
     def _next(self, why: str) -> Assignment:
@@ -221,9 +239,10 @@ class Assigner(PartitionObserver):
 
 
 async def rebalance(session: Session, turnstile: Turnstile, ttl_s: float) -> Assignment:
-    """Assign all partitions to the present processes again, and return the result.
+    """Redistribute all partitions among the processes that are currently in the group, and return the new assignment.
 
-    Absent members get none, and declined partitions are offered again.
+    Processes that have left lose the partitions that were reserved for their return, and partitions that a process has
+    declined may be assigned to it again.
     """
 
     def reset(known: Assignment) -> Assignment:
@@ -241,9 +260,11 @@ async def prefer(
     change: Callable[[Preference], Preference],
     why: str,
 ) -> Assignment:
-    """Change how many or which partitions a process wants, and assign them again.
+    """Update a process's preference (its weight, and the partitions that it declines), and reassign
+    the partitions accordingly.
 
-    ``last`` is what the process has asked for so far. It is used if the stored assignment has nothing for the process.
+    ``change`` takes the old preference and returns the new one. ``last`` is used as the old preference if none
+    is stored for the process.
     """
 
     def preferring(known: Assignment) -> Assignment:

@@ -52,7 +52,7 @@ class Assignment:
 
     @staticmethod
     def new(count: int) -> Assignment:
-        """Return an assignment in which no partition has an owner."""
+        """Return an assignment of ``count`` partitions to processes in which no partition has an owner yet."""
         return Assignment((NOBODY,) * count)
 
     def of(self, member_id: str) -> set[int]:
@@ -71,15 +71,19 @@ class Assignment:
         return found
 
     def away(self) -> list[Worker]:
-        """Return the absent processes for which partitions are kept."""
+        """Return the workers that are absent at the moment, but whose partitions are still reserved for them."""
         return [worker for worker in self.workers if not worker.id]
 
     def fits(self, present: Sequence[Worker]) -> bool:
-        """Return whether the partitions are assigned to exactly these processes."""
+        """Return whether this assignment of partitions was made for exactly the processes in
+        ``present``, and so is up to date.
+        """
         return {worker for worker in self.workers if worker.id} == set(present)
 
     def moved(self, before: Assignment) -> list[int]:
-        """Return the partitions that have changed their owner since an earlier assignment."""
+        """Return the partitions that have a new owner in this assignment, compared with the
+        earlier assignment ``before``.
+        """
         names = [worker.name for worker in self.workers]
         former = [worker.name for worker in before.workers]
         return [
@@ -89,20 +93,29 @@ class Assignment:
         ]
 
     def preference(self, member_id: str) -> Preference:
-        """Return how many or which partitions a process has asked for."""
+        """Return the preference of the process ``member_id``: the weight that it has requested, and the partitions
+        that it does not want to own.
+        """
         return self.stored_preference(member_id) or Preference(member_id)
 
     def stored_preference(self, member_id: str) -> Preference | None:
-        """Return the entry of a process in ``preferences``, or None if it has none."""
+        """Return the stored preferences (weight and declined partitions) of the process
+        ``member_id``, or None if it has none.
+        """
         return next((one for one in self.preferences if one.member == member_id), None)
 
     def preferring(self, preference: Preference) -> Assignment:
-        """Record how many or which partitions a process wants. The owners stay the same."""
+        """Return a copy of this assignment of partitions to processes, with ``preference`` added. No
+        partition changes its owner.
+
+        ``preference`` says how many or which partitions one process wants, and replaces that
+        process's earlier preference.
+        """
         others = (one for one in self.preferences if one.member != preference.member)
         return replace(self, preferences=(*others, preference))
 
     def declined(self) -> dict[int, list[str]]:
-        """Return the partitions that processes have declined, each with the names of these processes."""
+        """Return a dict that maps each declined partition to the names of the processes that have refused to own it."""
         names = {worker.id: worker.called for worker in self.workers}
         found: dict[int, list[str]] = {}
         for one in self.preferences:
@@ -127,8 +140,11 @@ class Assignment:
         return bool(self.renewed(present, [worker.name for worker in self.away()]).moved(self))
 
     def renewed(self, present: Sequence[Worker], may_return: Sequence[str] = ()) -> Assignment:
-        """Divide the partitions among the present processes, and return the new assignment."""
-        # Absent members whose names are in `may_return` keep their partitions.
+        """Return the next assignment of partitions, in which they are redistributed among
+        the processes in ``present``.
+        """
+        # `may_return` names processes that have left the group but may come back. Their
+        # partitions stay reserved for them.
         present_names = {worker.name for worker in present}
         waiting = [
             worker._replace(id="")
@@ -161,7 +177,9 @@ class Assignment:
         return replace(self, history=tuple(history[-changes.KEPT :]))
 
     def dump(self) -> bytes:
-        """Encode the assignment of partitions as bytes."""
+        """Serialize this assignment (which process should own which partition) to JSON bytes
+        for storage in the engine.
+        """
         fields: dict[str, object] = {
             "layout": LAYOUT,
             "epoch": self.epoch,
@@ -178,13 +196,13 @@ class Assignment:
     @staticmethod
     @functools.lru_cache(maxsize=8)
     def load(data: bytes) -> Assignment:
-        """Decode a stored assignment of partitions.
+        """Decode a stored `Assignment`, which says which process should own each partition.
 
-        Raises `Misuse` if an incompatible version of holdfast has stored it.
+        Raises `Misuse` if it was stored by an incompatible version of holdfast.
         """
         fields = json.loads(data)
         if fields["layout"] != LAYOUT:
-            raise other_layout("the partitions' assignment", fields["layout"], LAYOUT)
+            raise other_layout("the stored assignment of partitions", fields["layout"], LAYOUT)
         workers = tuple(Worker(*worker) for worker in fields["workers"])
         preferences = tuple(
             Preference(member, weight, tuple(declined)) for member, weight, declined in fields.get("preferences", ())

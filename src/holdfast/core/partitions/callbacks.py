@@ -44,16 +44,17 @@ class PartitionEvent(NamedTuple, Generic[L]):
 
 @dataclass(slots=True, eq=False)
 class HeldPartition(Generic[L]):
-    """A partition that this process owns."""
+    """A partition of shared work that this process currently owns, with its lease and the phase of its ownership."""
 
-    # `phase` is `assigning` until the user has handled the event that the partition was gained. Then it is `owned`, and
-    # `leaving` once the partition has to be given up.
+    # `phase` is `assigning` until the application has handled the notification that it gained the partition. It is then
+    # `owned`, and becomes `leaving` when the partition has to be given up.
 
     partition: int
     claim_state: ClaimState
     lease: L
     phase: Literal["assigning", "owned", "leaving"] = "owned"
-    release_by: float = NEVER_S  # when to hand the partition over even if its user has not finished
+    # At this time the partition goes to its next owner, even if the application has not finished with it.
+    release_by: float = NEVER_S
 
 
 class PartitionCallbacks(Generic[L]):
@@ -73,7 +74,8 @@ class PartitionCallbacks(Generic[L]):
         self._on_revoked = on_revoked
         self._wake = wake
         self._waiting: deque[HeldPartition[L]] = deque()
-        # Maps a partition to the time when its running callback began. Slow callbacks are left out.
+        # Maps each partition whose callback is running to the callback's start time. A slow callback is removed, so
+        # that another one may start.
         self._running: dict[HeldPartition[L], float] = {}
         self._finished: deque[HeldPartition[L]] = deque()
         self._stream: deque[tuple[HeldPartition[L], PartitionEvent[L]]] | None = None
@@ -84,7 +86,9 @@ class PartitionCallbacks(Generic[L]):
         self._closed = False
 
     def notify(self, held: HeldPartition[L]) -> None:
-        """Tell the user that this process has gained a partition or has to give it up."""
+        """Tell the application, by callback or event stream, that this process has gained the partition
+        ``held`` or has to give it up.
+        """
         if self._stream is not None:
             kind: Literal["ASSIGNED", "REVOKED"] = "REVOKED" if held.phase == "leaving" else "ASSIGNED"
             self._stream.append((held, PartitionEvent(kind, held.partition, held.lease)))
@@ -96,8 +100,11 @@ class PartitionCallbacks(Generic[L]):
             self._start_callbacks()
 
     def take_finished(self) -> list[HeldPartition[L]]:
-        """Return the partitions whose last event the user has handled since the last call."""
-        # An event is handled when its callback has returned, or when the user has asked for the next event.
+        """Return the partitions whose latest event (gained or lost) the application has finished
+        handling since the last call.
+        """
+        # An event counts as handled once its callback has returned or, if the application iterates over the events,
+        # once it has asked for the next one.
         if self._reader_left and self._stream is not None:
             while self._stream:
                 self._finished.append(self._stream.popleft()[0])
@@ -114,7 +121,8 @@ class PartitionCallbacks(Generic[L]):
 
     @property
     def check_at(self) -> float:
-        # At this time, the oldest running callback counts as slow, so that another one may start.
+        # Return the time at which the oldest running callback will have run for `SLOW_S` seconds. Callbacks that slow
+        # no longer count towards the limit on concurrent callbacks, so a queued one can start then.
         return next(iter(self._running.values())) + SLOW_S if self._waiting and self._running else NEVER_S
 
     def forget(self, held: HeldPartition[L]) -> None:
@@ -123,11 +131,12 @@ class PartitionCallbacks(Generic[L]):
             self._waiting.remove(held)
 
     def leave(self) -> None:
-        # The caller is the reader of the events, and will not ask for another one.
+        # Note whether `leave` was called by the thread or task that iterates over the partition events. If so, it will
+        # never ask for the next event, so nothing may wait for that.
         self._reader_left = self._reader is self._runtime.local_values()
 
     def close(self) -> None:
-        """Tell the user that no more partitions will be gained or lost."""
+        """End the user's stream of partition events, because this process will gain or lose no more partitions."""
         self._closed = True
         self._stream_mailbox.post(Signal(model.NUDGE))
 
@@ -149,12 +158,17 @@ class PartitionCallbacks(Generic[L]):
                 await result
         except Exception:
             callback = "on_assigned" if held.phase == "assigning" else "on_revoked"
-            log.exception("%s of partitions %s raised an error for partition %d", callback, self._name, held.partition)
+            log.exception(
+                "the callback %s of partitions %s raised an error for partition %d",
+                callback,
+                self._name,
+                held.partition,
+            )
         finally:
             self._finished.append(held)
             self._wake()
 
-    # -- the stream
+    # The following methods serve users who iterate over `events()` instead of passing callbacks.
 
     def start_stream(self) -> bool:
         """Report gained and lost partitions as a stream of events from now on.
@@ -169,9 +183,10 @@ class PartitionCallbacks(Generic[L]):
         return began
 
     async def read(self, until: float) -> PartitionEvent[L] | None:
-        """Wait until a partition is gained or lost, and return this event.
+        """Wait until this process gains or loses a partition, and return the event; None if closed or
+        at the deadline ``until``.
 
-        By calling this, the user says that the previous event has been handled.
+        Each call also acknowledges that the caller has finished handling the previous event.
         """
         assert self._stream is not None
         self._reader = self._runtime.local_values()

@@ -16,10 +16,13 @@ MOST_REPEATS = 5
 def share_out(
     current: Sequence[int], former_zones: Sequence[str], workers: Sequence[Worker], refusals: Refusals | None = None
 ) -> list[int]:
-    """Divide partitions among processes according to their weights, and move as few partitions as possible."""
-    # `current` has the present owner of each partition, as an index into `workers`, or `NOBODY`. The new owners are
-    # returned in the same form. `former_zones` has the zone of each partition's former owner. A partition that moves
-    # goes to a worker in the same zone if possible. A partition that every present worker refuses gets no owner.
+    """Divide partitions among ``workers`` in proportion to their weights, moving as few as possible. Return the
+    new owner of each partition.
+    """
+    # `current` has the current owner of each partition: an index into `workers`, or `NOBODY`. The result has the
+    # same form. `former_zones` has the zone of each partition's former owner. A partition that moves stays in
+    # that zone if possible. `refusals` maps a partition to the workers that refuse it. If all live workers
+    # refuse it, it gets no owner.
     places = _divide(current, former_zones, workers, refusals or {})
     # Refusals can leave a worker above its share, and the next division would round the shares differently. So that
     # division is made now, before any partition has moved.
@@ -44,7 +47,8 @@ def _divide(
     for partition, place in enumerate(places):
         if place != NOBODY and free[place]:
             free[place] -= 1
-        elif partition not in refused_by_all:  # such a partition stays without an owner, or with an absent one
+        elif partition not in refused_by_all:
+            # A partition that every live worker refuses is not moved: it stays unowned, or with its absent owner.
             places[partition] = NOBODY
             moving.append(partition)
     for partition in [partition for partition in moving if partition in refusals]:
@@ -69,8 +73,13 @@ def _divide(
 def _place_refused(
     partition: int, places: list[int], free: list[int], present: Sequence[int], refusals: Refusals
 ) -> None:
-    """Give a partition that some processes refuse to one that does not."""
-    # If all of those have their full share, one of them gives another partition away in return.
+    """Assign a partition that some processes have declined to one of the processes that accept it.
+
+    ``places`` (the owner of each partition) and ``free`` (how many more partitions each process should
+    get) are updated in place.
+    """
+    # If all processes that accept the partition already have their full share, one of them takes it and
+    # gives another partition away.
     able = [number for number in present if number not in refusals[partition]]
     heir = max(able, key=free.__getitem__)
     places[partition] = heir
@@ -88,8 +97,9 @@ def _place_refused(
 
 
 def _shares(total: int, owned: Sequence[int], workers: Sequence[Worker]) -> list[int]:
-    """Return how many partitions each process should own, by weight."""
-    # `owned` has the number that each owns now. An absent worker gets no additional ones.
+    """Return how many of the ``total`` partitions each of ``workers`` should own, in proportion to its weight."""
+    # `owned` lists how many partitions each worker owns now. A worker that has temporarily left the
+    # group gets no additional ones.
     shares = [0] * len(workers)
     sharing = list(range(len(workers)))
     while True:
@@ -99,12 +109,13 @@ def _shares(total: int, owned: Sequence[int], workers: Sequence[Worker]) -> list
         if not full or len(full) == len(sharing):
             break
         for n in full:
-            # An absent worker keeps its partitions, but gets no more.
+            # A worker that has temporarily left the group keeps its partitions, but gets no additional ones.
             shares[n] = owned[n]
             sharing.remove(n)
     for n in sharing:
         shares[n] = exact[n][0]
-    # Workers that own more than their share are rounded up first, so that the fewest partitions move.
+    # The shares were rounded down, so some partitions are left over. Give these first to workers that already own more
+    # than their share, so that the fewest partitions move.
     broken = sorted((n for n in sharing if exact[n][1]), key=lambda n: (owned[n] <= shares[n], -exact[n][1]))
     for n in broken[: total - sum(shares)]:
         shares[n] += 1
@@ -112,7 +123,9 @@ def _shares(total: int, owned: Sequence[int], workers: Sequence[Worker]) -> list
 
 
 def counts(places: Sequence[int], workers: int) -> list[int]:
-    """Return how many partitions each process owns."""
+    """Return how many partitions each worker owns. ``places`` has the index of each partition's owner, and
+    ``workers`` is the number of workers.
+    """
     found = [0] * workers
     for place in places:
         if place != NOBODY:

@@ -44,8 +44,11 @@ REPORT_S, REPORTS_PER_S = 5.0, 1.0
 
 
 def act_delay_s(rank: int) -> float:
-    """Return how many seconds a process waits for others to assign the partitions."""
-    # `rank` is 0 for the member that joined first.
+    """Return how many seconds a process waits before it reassigns the partitions itself. The delay lets processes that
+    joined earlier do it first.
+    """
+    # `rank` is the process's position in the order of joining the group. The most senior process,
+    # which joined first, has rank 0.
     return RANK_S * min(rank, RANKS) + JUNIOR_S * max(0, rank - RANKS)
 
 

@@ -41,13 +41,18 @@ class MemberInfo(NamedTuple):
     payload: bytes
 
     def dump(self) -> bytes:
-        """Encode the settings that a process publishes for others."""
+        """Serialize this member's settings (such as its name, weight and zone) to the JSON bytes that it publishes to
+        the other processes that share the partitions.
+        """
         return json.dumps([*self[:-1], base64.b64encode(self.payload).decode()]).encode()
 
     @staticmethod
     @functools.lru_cache(maxsize=1024)
     def load(data: bytes) -> MemberInfo:
-        """Decode the settings that another process has published. Raises `HoldfastError` if they cannot be read."""
+        """Decode the settings, such as name and weight, that a process published when it joined a set of partitions.
+
+        Raises `HoldfastError` if they cannot be decoded.
+        """
         try:
             name, weight, zone, grace_s, payload = json.loads(data)
             return MemberInfo(name, weight, zone, grace_s, base64.b64decode(payload))
@@ -58,10 +63,10 @@ class MemberInfo(NamedTuple):
 
 
 class Participant(NamedTuple):
-    """A live process that shares partitions with others.
+    """One of the live processes among which a set of partitions is divided.
 
-    ``id`` is unique to this membership, and ``name`` is the name that the user gave or else the id. Members that joined
-    later have a higher ``token``.
+    ``id`` is unique to this membership. ``name`` is the name that the process joined under, or ``id`` if it gave none.
+    Processes that joined later have a higher ``token``.
     """
 
     id: str
@@ -74,13 +79,14 @@ class Participant(NamedTuple):
 
 
 def member_turnstile(engine: Capabilities, name: str, count: int, ttl_s: float) -> Turnstile:
-    """Return the queue that lists the processes which share some partitions.
+    """Return the membership queue that processes join in order to share ``count`` partitions among themselves.
 
-    Raises `Misuse` for values that are not allowed, and `Unsupported` if the engine does not support partitions.
+    Raises `Misuse` for invalid arguments, and `Unsupported` if the engine does not support partitions.
     """
     if not (engine.groups and engine.cells):
         raise Unsupported(
-            f"the {engine.engine} engine has no partitions, which need groups and cells; use another engine"
+            f"the {engine.engine} engine has no partitions: sharing them among processes needs both group "
+            "membership and lock-protected values (cells); use another engine"
         )
     if not isinstance(count, int) or not 1 <= count <= MAX_PARTITIONS:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"count must be a whole number from 1 to {MAX_PARTITIONS}, not {shown(count)}")
@@ -91,7 +97,9 @@ def member_turnstile(engine: Capabilities, name: str, count: int, ttl_s: float) 
 
 
 def partition_turnstile(name: str, partition: int) -> Turnstile:
-    """Return the queue of a partition. The first process in the queue owns the partition."""
+    """Return the turnstile (lock queue) that guards one partition of the set ``name``. The process at the head of
+    this queue owns the partition.
+    """
     return Turnstile("partition", f"{name}/{partition}", 1)
 
 
@@ -107,8 +115,8 @@ def member_info(name: str | None, weight: int, zone: str, grace_s: float, payloa
         raise Misuse(f"grace_s must be from 0 to 86400 seconds (a day), not {shown(grace_s)}")
     if grace_s and name is None:
         raise Misuse(
-            "grace_s keeps the partitions of a member until it comes back under the same name: also give name=…, "
-            "the same one each time"
+            "grace_s needs a name, because a process that restarts gets its partitions back only under the "
+            "same name: also pass name=…, and use the same name at every start"
         )
     return MemberInfo(name or "", weight, zone, grace_s, payload)
 
@@ -120,12 +128,14 @@ def check_weight(weight: int) -> None:
 
 
 def members_of(snapshot: Snapshot) -> list[tuple[ClaimView, MemberInfo]]:
-    # Members that are leaving have an entry with a weight, and do not count any more.
+    # A normal member's entry has weight 0. A nonzero weight marks a member that is leaving, which is left out.
     return [(claim, MemberInfo.load(claim.payload)) for claim in snapshot.admitted if not claim.weight]
 
 
 def participants(snapshot: Snapshot) -> list[Participant]:
-    """Return the members in ``snapshot`` in the order of joining, each with the weight with which it joined."""
+    """Return the processes that share a set of partitions, as listed in ``snapshot`` of their group. They are in order
+    of joining, each with the weight that it gave when it joined.
+    """
     return [
         Participant(claim.id, claim.owner, info.payload, claim.token, info.name or claim.id, info.weight, info.zone)
         for claim, info in members_of(snapshot)
@@ -133,9 +143,9 @@ def participants(snapshot: Snapshot) -> list[Participant]:
 
 
 class Membership:
-    """The membership of this process among those that share partitions."""
+    """This process's membership in the group of processes that divide a set of partitions among themselves."""
 
-    # If the membership is lost, the process can join again.
+    # If the membership is lost, for example because its lease expired, the process can join again.
 
     def __init__(
         self, session: Session, turnstile: Turnstile, ttl_s: float, info: MemberInfo, mailbox: Mailbox
@@ -149,23 +159,27 @@ class Membership:
 
     @property
     def id(self) -> str:
-        """The id of this membership; empty while this process is not a member."""
+        """The id under which this process has joined the group that shares the partitions;
+        empty while it is not a member.
+        """
         return "" if self._claim_state is None else self._claim_state.claim.id
 
     @property
     def worker(self) -> str:
-        """The name of this process in the assignment of partitions."""
+        """The name under which partitions are assigned to this process: its configured name, or else its member id."""
         return self._info.name or self.id
 
     @property
     def is_lost(self) -> bool:
-        """Whether this process is not a member at the moment."""
+        """Whether this process is currently outside the group that shares the partitions: it has not joined,
+        or its membership has ended.
+        """
         return self._claim_state is None or bool(self._claim_state.ended)
 
     async def join(self) -> None:
-        """Begin to share partitions with other processes.
+        """Join the group of processes that divide the partitions among themselves.
 
-        Raises `Misuse` if they have a different number of partitions.
+        Raises `Misuse` if the other processes were configured with a different number of partitions.
         """
         session, self._claim_state = self._session, None
         claim_state = session.new_claim_state(
@@ -179,9 +193,9 @@ class Membership:
         self._claim_state = claim_state
 
     async def check_name_is_free(self) -> None:
-        """Raise `Misuse` if another live process has the name of this one."""
-        # An earlier member that died keeps the name until its lease ends, so this method first waits for the end of
-        # that lease.
+        """Raise `Misuse` if another live process has already joined the group under the same name as this one."""
+        # A process that crashed keeps its name until its lease expires. So if the name is taken, wait for that lease to
+        # expire before raising the error.
         assert self._claim_state is not None
         session, name = self._session, self._info.name
         wait_until = 0.0
@@ -195,22 +209,23 @@ class Membership:
                 wait_until = now + min(former[0].remaining_s, 2 * self._ttl_s) + 0.2
             elif now >= wait_until:
                 raise Misuse(
-                    f"partitions {self._turnstile.name!r} already have a live member named {name!r}: "
-                    f"{former[0].owner}, which joined {former[0].age_s:.0f} s ago; give each member a name of its own"
+                    f"the partitions {self._turnstile.name!r} already have a live member named {name!r}: the "
+                    f"process {former[0].owner} joined under that name {former[0].age_s:.0f} s ago; give each "
+                    "member a name of its own"
                 )
             # Each check lists all members, so check less often in large groups.
             pause_s = max(SAME_NAME_CHECK_S, SAME_NAME_CHECK_S / 10 * len(snapshot.claims))
             await session.runtime.sleep(min(pause_s, former[0].remaining_s + 0.01, wait_until - now + 0.01))
 
     async def undo(self) -> None:
-        """Leave the other processes after a failed attempt to join them."""
+        """Withdraw this process's request to join the group, after the attempt to join has failed."""
         if self._claim_state is not None:
             await self._session.undo(self._claim_state)
 
     async def retire(self) -> None:
         """Announce that this process is leaving, so that others get its partitions."""
-        # It stays in the group's queue, but is no longer listed as a member. As long as the queue is not empty, nobody
-        # can join with a different number of partitions.
+        # The process keeps an entry in the group, but is no longer listed as a member. While the group has any entry,
+        # nobody can join it with a different number of partitions.
         if self._claim_state is None or self._claim_state.ended:
             return
         info = self._info._replace(name=self.worker, payload=b"")
@@ -221,24 +236,26 @@ class Membership:
                 await self._session.release(member)
         except HoldfastError as error:
             log.info(
-                "could not announce that this member leaves partitions %s, others notice it later: %s",
+                "could not announce that this member leaves partitions %s, so the other members will notice "
+                "it later: %s",
                 self._turnstile.name,
                 error,
             )
 
     async def leave(self) -> None:
-        """Stop sharing partitions with other processes."""
+        """Leave the group of processes that share the partitions, by releasing this process's membership lease."""
         if self._claim_state is not None:
             await self._session.release(self._claim_state)
 
 
 def check_count(turnstile: Turnstile, snapshot: Snapshot) -> None:
-    """Raise `Misuse` if the other processes share a different number of partitions."""
+    """Raise `Misuse` if this process and the group's other members disagree on the total number of partitions."""
     if snapshot.capacity in (0, turnstile.capacity):
         return
     names = [f"{info.name} ({claim.owner})" if info.name else claim.owner for claim, info in members_of(snapshot)]
     more = f" and {len(names) - 3} more" if len(names) > 3 else ""
     raise Misuse(
-        f"all members of partitions {turnstile.name!r} must use the same count: it is {turnstile.capacity} here, but "
-        f"{snapshot.capacity} is used by {', '.join(names[:3]) or 'a member that is leaving'}{more}"
+        f"all members that share the partitions {turnstile.name!r} must use the same count: this process has "
+        f"{turnstile.capacity} partitions, but {snapshot.capacity} is used by "
+        f"{', '.join(names[:3]) or 'a member that is leaving'}{more}"
     )

@@ -26,7 +26,11 @@ REMEMBERED_S = 60.0
 
 
 def workers_of(snapshot: Snapshot) -> list[Worker]:
-    """Return the members in the order of joining, each name only once. ``snapshot`` is the queue that lists them."""
+    """Return the processes that share a set of partitions, in the order in which they joined,
+    with one `Worker` per name.
+
+    ``snapshot`` is the state of their group as read from the engine.
+    """
     found: dict[str, Worker] = {}
     for claim, info in members_of(snapshot):
         worker = Worker(info.name or claim.id, claim.id, claim.owner, info.weight, info.zone, info.grace_s)
@@ -35,7 +39,10 @@ def workers_of(snapshot: Snapshot) -> list[Worker]:
 
 
 def loaded(value: bytes | None, count: int) -> Assignment:
-    """Return the stored assignment of partitions. Return an empty one if it is not for ``count`` partitions."""
+    """Decode a stored assignment of partitions to processes.
+
+    Return an empty assignment if ``value`` is None, or was made for another number of partitions than ``count``.
+    """
     if value is not None:
         found = Assignment.load(value)
         if len(found.places) == count:
@@ -44,12 +51,16 @@ def loaded(value: bytes | None, count: int) -> Assignment:
 
 
 class PartitionObserver:
-    """Keeps one member informed about the other members and about who should own which partition.
+    """One process's view of the group that shares a set of partitions: who its members are, and which of them
+    should own which partition.
 
-    ``member_id`` is the id of this member, and ``share`` has the partitions that it should own. If there are many
-    members, most of them read only their own share. ``known`` is the last assignment that was read as a whole.
-    ``preference`` has what this member has asked for, also after its lease has expired and it is no longer listed.
-    ``preference_is_missing`` is whether the last assignment was made without that.
+    ``member_id`` is this process's id in the group, and ``share`` is the set of partitions that it should
+    own. ``known`` is the last complete assignment of partitions that it read. In a large group, most members
+    read only their own share.
+
+    ``preference`` holds the weight that this process asked for and the partitions that it declined. It is kept even
+    after the process's lease has expired and it has dropped out of the group. ``preference_is_missing`` is true if the
+    last assignment was made without it.
     """
 
     def __init__(self, session: Session, group: Turnstile, mailbox: Mailbox) -> None:
@@ -59,7 +70,8 @@ class PartitionObserver:
         self.transfers = TransferTracker(session, group.name)
         self.preference = Preference("")
         self.preference_is_missing = False
-        self._preference_epoch = 0  # the assignment from which ``preference`` was taken
+        # This is the version of the partition assignment from which ``preference`` was read.
+        self._preference_epoch = 0
         self._session = session
         self._group = group
         self._lock = Turnstile("assign", group.name, 1, announces=True)
@@ -69,30 +81,43 @@ class PartitionObserver:
         self._present: list[Worker] = []
         self._members, self._rank = 0, 0  # the number of members, and how many of them joined before this one
         self._listed_at = -NEVER_S
-        # When to read the members and the assignment again if no change is reported before.
+        # These are the times at which to reload the list of member processes, and the mapping of partitions to members.
+        # A notification can cause an earlier reload.
         self._list_at, self._read_at = 0.0, 0.0
-        self._signalled_at = NEVER_S  # since when the membership may have changed
-        self._backup_at = NEVER_S  # when this member lists the others itself, if nobody has made a new assignment
-        self._quiet_at = 0.0  # when enough time has passed since the last member joined
-        self._not_before = 0.0  # the earliest time for the next assignment
-        self._outdated_since = NEVER_S  # since when the assignment does not match the present members
+        # Notifications report that a process may have joined or left the group. This is the arrival time of the oldest
+        # one that has not been handled yet.
+        self._signalled_at = NEVER_S
+        # Normally another member reassigns the partitions when a process joins or leaves. If that has not happened by
+        # this time, this member fetches the list of members itself.
+        self._backup_at = NEVER_S
+        # Reassigning the partitions is put off until this time, shortly after the last member joined,
+        # in case more members join.
+        self._quiet_at = 0.0
+        self._not_before = 0.0  # The partitions must not be reassigned before this time.
+        # When the group's members change, the assignment of partitions to them becomes outdated. This is the time at
+        # which that happened, or `NEVER_S` if the assignment is up to date.
+        self._outdated_since = NEVER_S
         self._noticed = 0.0
-        self._is_deserted = True  # whether none of the present members owns a partition
+        self._is_deserted = True  # This is True while no current member of the group owns any partition.
         self._away_since: dict[str, float] = {}
         self._ends: dict[str, float] = {}
         self._retired: set[str] = set()
 
     @property
     def look_at(self) -> float:
-        """The time to read the members or the assignment of partitions again, unless a change is reported before."""
+        """The time at which to poll the member list or the partition assignment again, unless
+        a notification comes first.
+        """
         return min(self._list_at, self._backup_at, self._read_at)
 
     def invalidate(self) -> None:
-        """Plan to read both the members and the assignment of partitions again."""
+        """Mark the cached member list and the cached partition owners as outdated, so that both are read again."""
         self._list_at = self._read_at = 0.0
 
     def on_signal(self, address: str) -> None:
-        """Plan to read the members or the assignment of partitions again, because a queue has changed."""
+        """Handle a notification that the queue at ``address`` has changed: schedule a new read of the partition
+        assignment or of the group's members.
+        """
         now = self._session.runtime.now()
         if address == self._lock.address:
             self._read_at = min(self._read_at, now + intervals.read_delay_s(self._members))
@@ -102,7 +127,7 @@ class PartitionObserver:
         self._backup_at = min(self._backup_at, max(now + delay_s, self._listed_at + intervals.pause_s(self._members)))
 
     async def look(self) -> None:
-        """Read the list of members or the assignment of partitions, or both, if that is due."""
+        """Refresh this process's copy of the group's member list and of the partition assignment, whichever is due."""
         session, now = self._session, self._session.runtime.now()
         if not self._watching:
             await session.watch(self._group, self._mailbox)
@@ -126,7 +151,7 @@ class PartitionObserver:
         self._compare()
 
     async def stop(self) -> None:
-        """Tell the engine to send no more notifications about the members."""
+        """Unsubscribe from notifications about changes to the group's members and to the assignment of partitions."""
         if self._watching:
             self._watching = False
             await self._session.unwatch(self._group, self._mailbox)
@@ -134,19 +159,23 @@ class PartitionObserver:
 
     @property
     def _is_fresh(self) -> bool:
-        """Whether the last list of members is recent enough to assign partitions to them."""
+        """Whether the list of the group's members was read recently enough to base an
+        assignment of partitions on it.
+        """
         return self._session.runtime.now() <= self._listed_at + FRESH_S
 
     async def _list(self) -> None:
-        """Read the list of members. Raises `Misuse` if they share a different number of partitions."""
+        """Fetch the list of processes that share the partitions. Raise `Misuse` if they use a different number of
+        partitions than this process.
+        """
         snapshot = await self._session.call(self._session.engine.look(self._group))
         check_count(self._group, snapshot)
         self._store_members(snapshot)
 
-    # -- what was read
+    # The following methods update this object with data that was read from the engine.
 
     def _store_members(self, snapshot: Snapshot) -> None:
-        """Remember a new list of the members, and when to list them again."""
+        """Update the known members of the group from ``snapshot``, and schedule the next reading of the member list."""
         runtime = self._session.runtime
         now = self._listed_at = runtime.now()
         present = workers_of(snapshot)
@@ -176,7 +205,8 @@ class PartitionObserver:
         is_new = assignment.epoch != self._epoch
         self._note_read(assignment.epoch, len(members))
         if is_new and self._rank >= intervals.SENIORS and any(worker.id == self.member_id for worker in members):
-            # The member that made the assignment has just listed all members, so that list is used.
+            # The new partition assignment contains the member list that its author has just read, so use that list
+            # instead of querying the server again.
             self._set_members(members)
             self._note_answered()
         self.known, self.share = assignment, frozenset(assignment.of(self.member_id))
@@ -184,25 +214,30 @@ class PartitionObserver:
         self._away_since = {worker.name: self._away_since.get(worker.name, now) for worker in assignment.away()}
 
     def remember_preference(self, assignment: Assignment) -> None:
-        """Remember what this member has asked for, if ``assignment`` has it."""
+        """Keep a copy of this process's preferences (its weight and the partitions it declined) from ``assignment``. Do
+        nothing if the assignment does not list this process.
+        """
         if not any(worker.id == self.member_id for worker in assignment.workers):
             return
         if self.preference.member == self.member_id and assignment.epoch < self._preference_epoch:
-            return  # another thread or task has changed the preference since ``assignment`` was read
+            return  # ``assignment`` is outdated: another thread or task has since changed this process's preferences
         stored = assignment.stored_preference(self.member_id)
         self.preference_is_missing = stored is None and not self.preference.is_empty
         if stored is not None:
             self.preference, self._preference_epoch = stored, assignment.epoch
 
     def _store_share(self, found: stored_shares.StoredShare) -> None:
-        """Process the list of partitions that this member should own."""
+        """Record which partitions this process should own, according to ``found``, its share of the partition
+        assignment as just read from the server.
+        """
         is_new = found.epoch != self._epoch
         self._note_read(found.epoch, found.members)
         if not is_new:
             return
         self.share = found.partitions
         if found.rank == found.members:
-            # This member is missing in the assignment, so a new one is needed.
+            # The stored assignment of partitions does not include this member yet. Treat that like a change of
+            # membership, so that a new assignment is made.
             self.on_signal(self._group.address)
             return
         self._members, self._rank, self._outdated_since = found.members, found.rank, NEVER_S
@@ -216,7 +251,8 @@ class PartitionObserver:
         if epoch != self._epoch:
             self._epoch = epoch
             self._not_before = runtime.now() + intervals.pause_s(members)
-            # Another member has made the assignment, and checks whether partitions reach their new owners.
+            # The new assignment was made by another process, which also checks that the partitions reach their new
+            # owners. So this process can stop tracking transfers.
             self.transfers.forget()
 
     def _note_answered(self) -> None:
@@ -224,9 +260,9 @@ class PartitionObserver:
         self._backup_at = self._session.runtime.now() if self._rank < intervals.SENIORS else NEVER_S
 
     def _compare(self) -> None:
-        """Check whether the partitions are assigned to exactly the present members.
+        """Check whether the assignment of partitions still matches the group's current members.
 
-        If they are not, remember since when.
+        If it does not, record since when it has been outdated.
         """
         runtime = self._session.runtime
         present_ids = {worker.id for worker in self._present}

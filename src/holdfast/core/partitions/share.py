@@ -37,12 +37,15 @@ same, and checkpoints that the user still saves are refused."""
 
 
 class ShareBase(Generic[L]):
-    """The partitions that this process owns, which a background loop acquires and gives up."""
+    """One process's share of a set of partitions.
 
-    # `make_lease` creates the user's lease object for a partition. `on_assigned` is called with each partition that
-    # this member gains, and its lease. `on_revoked` is called with each partition that it has lost or has to give up;
-    # the partition goes to its next owner when the call returns. The callbacks run in threads or tasks of their own.
-    # Only the loop in `_run` changes what is owned.
+    A background loop acquires and releases partitions, so that the process owns those that are assigned to it.
+    """
+
+    # `make_lease` creates the lease object that the application gets for a partition. `on_assigned` is called with each
+    # partition that this process gains, and its lease. `on_revoked` is called with each partition that it has lost or
+    # must give up; the next owner gets the partition when that call returns. The callbacks run in their own threads or
+    # tasks. Only the loop in `_run` changes the set of owned partitions.
 
     def __init__(
         self,
@@ -67,11 +70,13 @@ class ShareBase(Generic[L]):
         self._assigner = Assigner(session, turnstile, ttl_s, self._mailbox)
         self._preferences = PreferenceWriter(session, turnstile, ttl_s, self._membership, self._assigner)
         self._loads = LoadReporter(session, turnstile, self._assigner, self._wake)
-        # ``_entering`` has partitions that this member tries to get, by claim id, and ``_held`` those that it has.
+        # `_entering` holds the partitions whose locks this process has requested, by the id of the lock request.
+        # `_held` holds those that it owns, by partition number.
         self._entering: dict[str, tuple[int, ClaimState]] = {}
         self._held: dict[int, HeldPartition[L]] = {}
         self._callbacks = PartitionCallbacks(session.runtime, turnstile.name, on_assigned, on_revoked, self._wake)
-        self._stream_began = False  # whether partitions that are owned already have to be reported as events
+        # True from when the user starts iterating over events until the partitions already owned are reported.
+        self._stream_began = False
         self._changes = session.runtime.mailbox()
         self._changed = False
         self._leaving: list[Mailbox] = []
@@ -118,7 +123,9 @@ class ShareBase(Generic[L]):
 
     def _refuse_stopped(self) -> None:
         if self._stopping:
-            raise LeaseLost(f"this process is no longer a member of partitions {self._turnstile.name}")
+            raise LeaseLost(
+                f"this process is no longer a member of the group that shares the partitions {self._turnstile.name}"
+            )
 
     async def wait_change(self, until: float) -> bool:
         """Wait until this process has gained or lost partitions."""
@@ -144,7 +151,7 @@ class ShareBase(Generic[L]):
     def _wake(self) -> None:
         self._mailbox.post(Signal(model.NUDGE))
 
-    # -- the loop
+    # The following methods make up the background loop that acquires and releases partitions.
 
     async def _run(self) -> None:
         wake_at = self._session.runtime.now()
@@ -219,7 +226,7 @@ class ShareBase(Generic[L]):
         write_at = min(self._preferences.due_at, self._loads.due_at)
         return min(assigner.look_at, assigner.act_at(), release_by, write_at, self._callbacks.check_at)
 
-    # -- gaining partitions
+    # The following methods acquire the partitions that have been assigned to this process.
 
     async def _enter(self, partitions: list[int]) -> None:
         if not partitions:
@@ -252,12 +259,14 @@ class ShareBase(Generic[L]):
     async def _handle_admission(self, signal: Signal, partition: int, claim_state: ClaimState) -> None:
         state = State.ADMITTED
         is_late = self._session.runtime.now() + self._ttl_s / 3 >= claim_state.deadline
-        # The lease may be nearly over, or the notification may be about an earlier attempt. So ask the engine.
+        # Do not trust the notification if the lease is nearly over, or if it may refer to an earlier attempt. Renew the
+        # lease instead, so that the engine reports whether this process owns the partition.
         if signal.kind != model.ADMITTED or is_late or claim_state.unknown:
             try:
                 state = (await self._session.renew_one(claim_state)).state
             except HoldfastError:
-                # The claim was lost, so no other notification will come.
+                # If the client no longer tracks this lock request, the request was lost and no further notification
+                # will come, so stop waiting for it.
                 if signal.key not in self._session.claim_states:
                     del self._entering[signal.key]
                     self._session.undo_later(claim_state)
@@ -280,10 +289,13 @@ class ShareBase(Generic[L]):
         self._callbacks.notify(held)
         self._report_change()
 
-    # -- losing partitions
+    # The following methods give up partitions that this process owns.
 
     def _revoke(self, partitions: Sequence[int]) -> None:
-        """Tell the user to give up these partitions, and release them afterwards."""
+        """Notify the application that it must give up these partitions.
+
+        They are released once it has finished with them, or when the revocation timeout expires.
+        """
         for partition in partitions:
             held = self._held[partition]
             if held.release_by == NEVER_S:
@@ -293,7 +305,9 @@ class ShareBase(Generic[L]):
                 self._callbacks.notify(held)
 
     async def _hand_over(self) -> None:
-        """Release partitions that the user has given up."""
+        """Release the leases of revoked partitions, so that their next owners can take them, once the application has
+        finished with them or has run out of time.
+        """
         going: list[HeldPartition[L]] = []
         for held in self._callbacks.take_finished():
             if self._held.get(held.partition) is not held:
@@ -308,8 +322,8 @@ class ShareBase(Generic[L]):
         for held in self._held.values():
             if now >= held.release_by and held not in going:
                 log.error(
-                    "partition %d of %s is handed over although its user has not finished with it within %g s; "
-                    "checkpoints that it still saves are refused",
+                    "partition %d of %s is handed over although the application has not finished with it "
+                    "within %g s; checkpoints that it still saves are refused",
                     held.partition,
                     self._turnstile.name,
                     self._revoke_timeout_s,
@@ -344,7 +358,10 @@ class ShareBase(Generic[L]):
                 await self._assigner.stop()
         except HoldfastError as error:
             log.info(
-                "could not leave partitions %s, the membership ends with its lease: %s", self._turnstile.name, error
+                "could not leave the group that shares the partitions %s; the membership ends when its lease "
+                "expires: %s",
+                self._turnstile.name,
+                error,
             )
         for _, claim_state in self._entering.values():
             claim_state.report("gave_up")
@@ -358,18 +375,23 @@ class ShareBase(Generic[L]):
             self._changed = True
             self._changes.post(Signal(model.NUDGE))
 
-    # -- the stream
+    # The following methods let the user read gained and lost partitions as a stream of events
+    # instead of through callbacks.
 
     def start_stream(self) -> None:
-        """Report gained and lost partitions as a stream of events.
+        """Start to report the partitions that this process gains and loses as a stream of events,
+        instead of through callbacks.
 
-        Raises `Misuse` if the user gave callbacks.
+        Raises `Misuse` if the user has supplied callbacks.
         """
         if self._callbacks.start_stream():
             self._stream_began = True
             self._wake()
 
     async def read(self, until: float) -> PartitionEvent[L] | None:
-        """Wait until a partition is gained or lost, and return this event."""
-        # If the previous event revoked a partition, that partition now goes to its next owner.
+        """Wait until this process gains or loses a partition, and return the event. Return None if the
+        deadline ``until`` passes first.
+        """
+        # Asking for the next event confirms the previous one. If that event revoked a partition, the partition is now
+        # released to its next owner.
         return await self._callbacks.read(until)

@@ -23,10 +23,12 @@ PARTS = 64
 
 
 class StoredShare(NamedTuple):
-    """The partitions that one process should own, as stored on the server."""
+    """One process's part of the stored assignment of partitions: the partitions that it should own, and
+    its rank among the processes.
+    """
 
-    # `members` is the number of members. `rank` is the position of this member among them, 0 for the one that joined
-    # first; it equals `members` if the member has not been assigned any partitions yet.
+    # `members` is the number of processes that share the partitions. `rank` is the position of this process among them
+    # in order of joining, starting at 0. It equals `members` if this process has not been assigned any partitions yet.
 
     epoch: int
     members: int
@@ -59,7 +61,11 @@ def keys_of(member_id: str) -> list[str]:
 
 
 def share_in(snapshot: CellSnapshot, member_id: str) -> StoredShare | None:
-    """Return which partitions a process should own, or None if that has to be read elsewhere."""
+    """Return the partitions that the process ``member_id`` should own. ``snapshot`` contains only the part of the
+    stored partition assignment that concerns this process.
+
+    Return None if that part is missing or outdated. The caller then has to read the whole assignment.
+    """
     about, part = (snapshot.entries.get(key) for key in keys_of(member_id))
     if about is None or part is None:
         return None

@@ -23,7 +23,7 @@ CHECK_BATCH = 32
 
 
 class TransferTracker:
-    """Checks whether partitions have reached their new owners after they were assigned again."""
+    """A tracker that follows a reassignment of partitions until each moved partition is held by its new owner."""
 
     def __init__(self, session: Session, name: str) -> None:
         self.check_at = NEVER_S
@@ -35,15 +35,17 @@ class TransferTracker:
         self._since = 0.0
 
     def follow(self, opening: CellOpening, assignment: Assignment, moved: Sequence[int], has_shares: bool) -> None:
-        """Begin to check whether partitions reach their new owners."""
-        # `assignment` says who the new owners are, and `opening` is the stored value that contains it. `has_shares`
-        # says whether the partitions of each member are also stored separately.
+        """Start tracking a reassignment of partitions, to find out when the new owners have acquired
+        all partitions in ``moved``.
+        """
+        # `assignment` names the new owners. It is stored on the engine, and `opening` is the handle for updating it
+        # there. `has_shares` is True if the engine also stores a separate list of partitions for each process.
         self._made, self._moving, self._has_shares = (opening, assignment), set(moved), has_shares
         self._since = self._session.runtime.now()
         self.check_at = self._since + FIRST_S
 
     def forget(self) -> None:
-        """Stop checking whether partitions reach their new owners."""
+        """Stop tracking whether reassigned partitions have been acquired by their new owners."""
         self.check_at = NEVER_S
 
     def arrived(self, partition: int) -> None:
@@ -51,7 +53,9 @@ class TransferTracker:
         self._moving.discard(partition)
 
     async def check(self) -> None:
-        """Record the time once all partitions have reached their new owners."""
+        """Check whether all reassigned partitions have been acquired by their new owners. If so, record the time of
+        completion in the stored history of ownership changes.
+        """
         assert self._made is not None
         now, (opening, assignment) = self._session.runtime.now(), self._made
         following_s = now - self._since
@@ -66,7 +70,8 @@ class TransferTracker:
         step = ChangeStep("every partition is with its owner", self._session.runtime.wall())
         updated = assignment.with_history([*rest, last._replace(steps=(*last.steps, step))])
         with contextlib.suppress(StaleToken):
-            # If another member has made a new assignment, this write fails with `StaleToken`. So no lock is needed.
+            # No lock is needed for this write: if another member has stored a newer partition assignment meanwhile,
+            # it fails with `StaleToken`.
             changes = [stored_shares.head(updated, opening.version + 1)] if self._has_shares else []
             await cells.put(self._session, opening, updated.dump(), changes)
 

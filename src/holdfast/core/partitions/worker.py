@@ -12,8 +12,9 @@ NOBODY = 0xFFFF
 class Worker(NamedTuple):
     """A process that can own partitions."""
 
-    # `name` stays the same when the member leaves and joins again. `id` is new each time, and empty while the member is
-    # absent. The partitions of an absent member are kept for `grace_s` seconds. `owner` names the member's process.
+    # `name` stays the same when the process leaves the group and rejoins it. `id` is new for each join, and empty
+    # while the process is away. Its partitions stay reserved for `grace_s` seconds after it has left. `owner`
+    # identifies the process in status output.
 
     name: str
     id: str
@@ -24,15 +25,15 @@ class Worker(NamedTuple):
 
     @property
     def called(self) -> str:
-        """The name to show for this process."""
+        """The display name of this process: its configured name if it has one, and otherwise ``owner``."""
         return self.owner if self.name == self.id else self.name
 
 
 class Preference(NamedTuple):
     """How many and which partitions a process wants."""
 
-    # `member` is its id. `weight` replaces the weight with which it joined, unless it is None. `declined` has the
-    # partitions that it cannot process.
+    # `member` is the id of the process. `weight`, unless it is None, replaces the weight that the process gave when it
+    # joined. `declined` lists the partitions that it cannot handle.
 
     member: str
     weight: int | None = None
@@ -40,7 +41,9 @@ class Preference(NamedTuple):
 
     @property
     def is_empty(self) -> bool:
-        """Whether the member has asked for nothing."""
+        """Whether this process has no preference about its partitions: it has not asked for a larger or smaller share
+        (a weight), and has declined none.
+        """
         return self.weight is None and not self.declined
 
     def declining(self, partition: int) -> Preference:

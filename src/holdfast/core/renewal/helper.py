@@ -13,25 +13,34 @@ class RenewalHelper(Protocol):
     # The methods never block, and log errors instead of raising them.
 
     def add(self, claim_state: ClaimState) -> None:
-        """Start to renew a lease in the second process."""
+        """Have the helper process, which renews leases even while this process is stuck, start renewing this lease."""
         # From then on, `claim_state.helper_deadline()` returns the time at which the lease expires.
 
     def update(self, claim_state: ClaimState) -> None:
-        """Tell the second process that the client has renewed the lease itself."""
+        """Tell the helper process, which renews leases when the client is stuck, that the client has just
+        renewed this lease itself.
+        """
 
     def drop(self, claim_state: ClaimState) -> None:
-        """Stop renewing a lease, because it ended or was detached."""
+        """Tell the helper process to stop renewing a lease, because the lease has ended or was detached (to be
+        handed to another process).
+        """
 
     def beat(self) -> None:
-        """Tell the second process that the client still runs."""
-        # If this method is not called for `hang_s` seconds, that process stops renewing the leases.
+        """Send a heartbeat to the helper process that renews this client's leases, to show that
+        the client is still running.
+        """
+        # If this method is not called for `hang_s` seconds (an option of `connect`), the helper process assumes that
+        # the client hangs, and stops renewing its leases.
 
     def dismiss(self) -> None:
-        """Stop renewing all leases, and begin to end the second process."""
+        """Tell the helper process that renews this client's leases to stop renewing them and to exit."""
 
     def has_ended(self, *, kill: bool) -> bool:
-        """Return whether the second process has ended."""
+        """Return whether the helper process that renews leases has ended. With ``kill``, kill it if it still runs."""
         ...
 
     def abandon(self) -> None:
-        """Close a forked child's connection to the second process, which the parent still uses."""
+        """In a forked child process, close the inherited connection to the helper that renews leases. The
+        parent process can still use it.
+        """

@@ -32,7 +32,9 @@ class ClaimWarnings:
         self._next_at = 0.0
 
     def add(self, message: str, claim: str, why: object) -> None:
-        """Add a warning about a lock, to be logged together with similar ones."""
+        """Buffer a warning about a lock, so that similar warnings can be logged together in one
+        line. ``claim`` names the lock.
+        """
         # `message` contains `%s` twice: for the names of the locks, and for the reason `why`.
         self._waiting.append((message, claim, str(why)))
 
@@ -47,10 +49,11 @@ class ClaimWarnings:
             self.write_all()
 
     def write_all(self) -> None:
-        """Log all waiting warnings now."""
+        """Log all collected warnings about leases now, combining similar ones into one line."""
         kinds: dict[str, dict[str, list[str]]] = {}
         with contextlib.suppress(IndexError):
-            # Another thread may take the same warnings at this moment.
+            # Another thread may empty the queue of warnings at the same time, in which case
+            # `popleft` raises IndexError.
             for _ in range(len(self._waiting)):
                 message, claim, why = self._waiting.popleft()
                 reasons = kinds.setdefault(message, {})

@@ -40,12 +40,13 @@ class RenewalCall(Generic[T]):
 
 
 class RenewalQueue(Generic[T]):
-    """The leases of a client that have to be renewed now, the first to expire first."""
+    """A priority queue of a client's leases that are due for renewal, ordered by expiry time, earliest first."""
 
     def __init__(self, patience_s: float) -> None:
         self._patience_s = patience_s
         self._due: list[tuple[float, int, T]] = []  # a heap of leases, sorted by when they expire
-        self._hopeless: list[tuple[float, int, T]] = []  # leases that would expire before a renewal could succeed
+        # This holds the leases that are so close to expiry that a renewal would come too late.
+        self._hopeless: list[tuple[float, int, T]] = []
         self._calls: set[RenewalCall[T]] = set()
         self._numbers = itertools.count()
         self._answer_s = 0.0  # how long the engine takes to reply, as a moving average
@@ -63,7 +64,9 @@ class RenewalQueue(Generic[T]):
         heapq.heappush(self._due, (deadline, next(self._numbers), claim))
 
     def next_call(self, now: float) -> RenewalCall[T] | None:
-        """Return the next leases to renew with one request, or None if none can be renewed now."""
+        """Take the next batch of leases that are due, and return the request that renews them. Return None if
+        no lease can be renewed now.
+        """
         due = self._due
         if (least := max(AT_ONCE, len(due) // 2)) < len(due):
             while len(due) > least and due[0][0] < now + 2 * self._answer_s:
@@ -77,7 +80,8 @@ class RenewalQueue(Generic[T]):
         left_s = due[0][0] - now
         call_s = max(LEAST_CALL_S, min(self._patience_s, max(left_s / 2, min(left_s, 4 * self._answer_s))))
         until = now + call_s
-        # An urgent renewal must not wait for slow calls, so calls with a longer timeout do not count.
+        # Only a limited number of renewal requests may be in flight. Those that time out later than this one are not
+        # counted, so that an urgent renewal never waits for slow ones.
         ahead = [len(other.claims) for other in list(self._calls) if other.until <= until]
         if len(ahead) >= CALLS or sum(ahead) >= UNANSWERED:
             return None
@@ -90,8 +94,10 @@ class RenewalQueue(Generic[T]):
         return call
 
     def over(self, call: RenewalCall[T], now: float, *, answered: bool) -> None:
-        """Record that a request to renew leases has ended."""
-        # `answered` says whether there was a reply for each lease.
+        """Record that ``call``, a request to renew a batch of leases, finished at the time
+        ``now``, with or without success.
+        """
+        # `answered` is true if the engine replied for every lease in the request.
         self._calls.discard(call)
         if answered:
             self._answer_s += (now - call.sent - self._answer_s) / 4

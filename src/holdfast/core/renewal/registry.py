@@ -23,9 +23,9 @@ each client: the leases of one client are renewed together, and those of differe
 class ClaimRegistry(ABC):
     """The locks that one client holds or waits for."""
 
-    # `claim_states` has them by the id of the client's entry in the lock's queue. The thread that removes one from
-    # there also marks it as ended, so that this happens only once. `unreleased` has those that have ended, but whose
-    # release the engine has not confirmed yet.
+    # `claim_states` maps the id of each claim (this client's entry in a lock's queue) to its state. The thread that
+    # removes a claim from that dictionary also marks it as ended, so that each claim ends only once. `unreleased` holds
+    # the claims that have ended, but whose release the engine has not confirmed yet.
 
     def __init__(self, engine: Engine, runtime: Runtime, *, patience_s: float) -> None:
         self.engine = engine
@@ -40,7 +40,8 @@ class ClaimRegistry(ABC):
         self._releases = BackgroundReleases(engine, runtime, patience_s, self._call_ended)
         self.unreleased = self._releases.claims
         self.confirm_release = self._releases.confirm
-        self._changed: dict[ClaimState, None] = {}  # claims to schedule again; a dict keeps their order
+        # These lock requests have changed and must be rescheduled. The dict serves as an ordered set.
+        self._changed: dict[ClaimState, None] = {}
         self._running = False
         self._mailbox = runtime.mailbox()
         self._wake_at = NEVER_S
@@ -53,7 +54,7 @@ class ClaimRegistry(ABC):
     def _call_ended(self, claim_states: Iterable[ClaimState]) -> None: ...
 
     def reschedule(self, claim_state: ClaimState) -> None:
-        """Renew or release this lease in the background when it is due."""
+        """Tell the background loop when this lease is next due for renewal or release. Start the loop if necessary."""
         if not self._running:
             self.runtime.spawn(self._run(), "holdfast-renewer")
             self._running = True
@@ -70,17 +71,21 @@ class ClaimRegistry(ABC):
             self._mailbox.post(Signal(model.NUDGE))
 
     def warn(self, message: str, claim: str, why: object) -> None:
-        """Log a warning about a lock, together with similar ones."""
+        """Queue a warning about the lock named by ``claim``, so that similar warnings can be logged together.
+        ``message`` is a format string for ``claim`` and ``why``.
+        """
         self.warnings.add(message, claim, why)
         if self.closing:
             self.warnings.write_all()
         else:
             self.wake()
 
-    # -- replies and signals
+    # The following methods update the state of a lock request from the engine's replies and notifications.
 
     def acknowledge(self, claim_state: ClaimState, sent: float, status: ClaimStatus) -> None:
-        """Update a lease from the server's reply to a request."""
+        """Update the client's record of a lease, including its expiry time, from the server's reply ``status``.
+        ``sent`` is the time at which the request was sent.
+        """
         claim_state.acknowledge(sent, status, self.renew_share)
         if sent < self.signals_missed_at and status.state is State.WAITING:
             # The client may have got the lock just after this reply, and have missed the notification. So check again.
@@ -88,7 +93,8 @@ class ClaimRegistry(ABC):
 
     def handle_reply(self, claim_state: ClaimState, status: ClaimStatus, sent: float) -> None:
         """Update a lease from the server's reply to a renewal."""
-        # If the client now has a lock for which a thread or task waits, that thread or task is woken.
+        # If the reply shows that the lock has been granted in the meantime, wake the thread or
+        # task that is waiting for it.
         if status.state is State.GONE:
             self.mark_gone(claim_state)
             return
@@ -112,7 +118,9 @@ class ClaimRegistry(ABC):
             claim_state.observer.on_wanted(claim_state)
 
     def mark_unsure(self, claim_state: ClaimState, error: object) -> None:
-        """Record that a renewal failed. The lease is unsure until a renewal succeeds."""
+        """Record that renewing a lease failed. Until a renewal succeeds, the lease is marked "unsure": the client
+        cannot tell whether it still holds the lock.
+        """
         if not claim_state.unsure:
             claim_state.unsure = True
             self.warn("renewal of %s failed, retrying: %s", claim_state.turnstile.address, error)
@@ -128,10 +136,10 @@ class ClaimRegistry(ABC):
             claim_state, f"{self.engine.capabilities.engine} no longer knows the claim: it expired or was evicted"
         )
 
-    # -- ends
+    # The following methods handle the end of a lease.
 
     def remove(self, claim_state: ClaimState) -> bool:
-        """Stop renewing a lease, and return whether this call was the one that stopped it."""
+        """Unregister a lease, so that it is no longer renewed. Return False if it was not registered any more."""
         # If several threads call this, only one of them gets True. That thread has to mark the lease as ended.
         if self.claim_states.pop(claim_state.claim.id, None) is None:
             return False
@@ -158,7 +166,9 @@ class ClaimRegistry(ABC):
         # Does nothing if it was released or lost before.
         if not self.remove(claim_state):
             return
-        # `Session.mark_held` sets ``admitted`` before it looks for the claim, so read ``admitted`` last here.
+        # Another thread may be marking this lock as held right now (`Session.mark_held`). It sets
+        # `admitted` and then checks for removal, while this code removes and then reads `admitted`, so at
+        # least one of them notices the other.
         if claim_state.admitted:
             self.end_as_lost(claim_state, why)
         else:
@@ -170,7 +180,8 @@ class ClaimRegistry(ABC):
         self.end(claim_state, "lost", why)
         self.warn("lost %s: %s", f"{claim_state.turnstile.address} (token {claim_state.token})", why)
         if self._by_session and claim_state.first_sent is not None:
-            # The engine would keep the claim as long as this client is connected, so release it.
+            # This kind of server keeps a lock for as long as the client is connected, so even a lost lease has
+            # to be released explicitly.
             self.release_later(claim_state, self.runtime.now())
         self.run_lost_callbacks(claim_state)
         claim_state.mailbox.post(Signal(model.LOST, claim_state.claim.id))
@@ -182,12 +193,13 @@ class ClaimRegistry(ABC):
                 self.runtime.notify(claim_state.on_lost.pop(0))
 
     def release_later(self, claim_state: ClaimState, due: float) -> None:
-        """Release a lease in the background at the time ``due``."""
-        # This is repeated until the engine confirms it, or until the lease has expired.
+        """Schedule the lease that ``claim_state`` tracks to be released in the background at the time ``due``."""
+        # A release that fails is retried until the engine confirms it, or until the lease has expired anyway.
         if claim_state.deadline == NEVER_S:
             claim_state.deadline = self.runtime.now() + claim_state.claim.ttl_s
         if self._by_session:
-            # The engine keeps the claim through an outage of any length, so the release is repeated without a deadline.
+            # On this engine a lock is tied to the client's session and can outlast an outage of any length, so retry
+            # the release without a deadline.
             claim_state.deadline = NEVER_S
         claim_state.due = due
         claim_state.check_at = claim_state.hold_until = claim_state.release_at = NEVER_S

@@ -24,7 +24,7 @@ expire."""
 class BackgroundReleases:
     """Releases leases in the background, many of them with one request."""
 
-    # `claims` has the leases that are not released yet, by id. There is one call at a time.
+    # `claims` maps ids to the leases that still have to be released. Only one release request is in flight at a time.
 
     def __init__(
         self, engine: Engine, runtime: Runtime, patience_s: float, over: Callable[[Sequence[ClaimState]], None]
@@ -45,7 +45,9 @@ class BackgroundReleases:
             self._due.append(claim_state)
 
     def next_batch(self) -> list[ClaimState]:
-        """Return the next leases to release."""
+        """Remove and return the next batch of leases that are waiting to be released in the background. Return an empty
+        list while the previous batch is still being released.
+        """
         if self._calling:
             return []
         batch: list[ClaimState] = []
@@ -97,7 +99,8 @@ class BackgroundReleases:
         while self.claims and self._runtime.now() < until:
             with contextlib.suppress(IndexError):
                 while True:
-                    # The call for these claims will not be sent any more, so they wait again.
+                    # The client is closing, so the background loop will not release the leases in its queue. Clear
+                    # their in-progress flag, so that the code below releases them.
                     self._due.popleft().under_way = ""
             now = self._runtime.now()
             due = [

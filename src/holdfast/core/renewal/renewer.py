@@ -29,8 +29,8 @@ BEHIND_WARNING_EVERY_S = 10.0
 class Renewer(ClaimRegistry):
     """The background loop of a client that renews its leases, and notices when one has expired."""
 
-    # `behind` is set while leases with little time left wait for their renewal. Meanwhile the client acquires no new
-    # leases.
+    # The attribute `behind` is true while renewals are running late, that is, while leases close to expiry are still
+    # waiting to be renewed. During that time the client acquires no new leases.
 
     def __init__(self, engine: Engine, runtime: Runtime, *, patience_s: float) -> None:
         super().__init__(engine, runtime, patience_s=patience_s)
@@ -41,7 +41,7 @@ class Renewer(ClaimRegistry):
         self._renewals: RenewalQueue[ClaimState] = RenewalQueue(patience_s)
         self._warn_behind_at = 0.0
 
-    # -- the loop
+    # The following methods make up the background loop that renews and releases leases.
 
     async def _run(self) -> None:
         if next(self._started):
@@ -53,19 +53,24 @@ class Renewer(ClaimRegistry):
                 await self._release_orphans()
                 await self._round()
             except Exception:
-                log.exception("the renewer failed; it will try again")
+                log.exception("the background loop that renews leases failed; it will try again")
                 self._wake_at = self.runtime.now() + 0.1
 
     async def _round(self) -> None:
-        """End the leases that have expired, and renew or release those that are due."""
+        """Run one pass of the renewal loop: end the leases that have expired, and send the renewals
+        and releases that are due.
+        """
         if self.runtime.now() >= self._wake_at:
-            self._wake_at = NEVER_S  # from here on, `reschedule` wakes this loop for every change
+            # The planned wake-up time has come, so clear it. From now on, `reschedule` wakes this loop again for
+            # any lease that it schedules.
+            self._wake_at = NEVER_S
         if self.helper is not None:
             self.helper.beat()
         await self._update_schedule()
         now = self.runtime.now()
         while taken := self._schedule.take(now):
-            # Record the changes first, so that each lease is scheduled again even after an error below.
+            # Mark the leases for rescheduling first, so that none drops out of the schedule if handling
+            # one of them raises an error.
             self._changed.update(dict.fromkeys(taken))
             for claim_state in taken:
                 self._handle_due(claim_state, now)
@@ -93,7 +98,8 @@ class Renewer(ClaimRegistry):
                     await self.runtime.sleep(0.0)
                 batch = changed[start : start + AT_ONCE]
                 for claim_state in batch:
-                    # Remove the claim first and read its time afterwards, so that no change in between is missed.
+                    # Take each lease out of `_changed` before the schedule reads its due time, so that a concurrent
+                    # change marks it again and is not missed.
                     self._changed.pop(claim_state, None)
                 self._schedule.add(claim_state for claim_state in batch if self._has(claim_state))
 
@@ -122,7 +128,9 @@ class Renewer(ClaimRegistry):
             self._renewals.add(claim_state, claim_state.deadline)
 
     async def _run_beside(self, protocol: Coroutine[Any, Any, None], name: str) -> None:
-        """Run a coroutine in the background."""
+        """Run the coroutine ``protocol`` in a background thread or task called ``name``. If none can be started,
+        await the coroutine directly.
+        """
         try:
             self.runtime.spawn(protocol, name)
         except RuntimeError:
@@ -132,7 +140,7 @@ class Renewer(ClaimRegistry):
         self._changed.update(dict.fromkeys(claim_states))
         self.wake()
 
-    # -- renewals
+    # The following methods send the renewal requests and handle their replies.
 
     async def _send_renewals(self) -> None:
         while call := self._renewals.next_call(self.runtime.now()):
@@ -155,10 +163,12 @@ class Renewer(ClaimRegistry):
             self._call_ended(call.claims)
 
     async def _renew(self, due: list[ClaimState], until: float) -> bool:
-        """Renew leases, and return whether the server replied for each of them."""
+        """Renew the leases in ``due``, waiting for replies until the time ``until``. Return whether
+        every renewal was answered.
+        """
         for claim_state in due:
-            # The renewal may arrive after a release. The engine must then remember the release, or the lease would come
-            # back.
+            # This renewal could reach the server after a release of the same lease. The flag makes such a release leave
+            # a tombstone, so that the late renewal cannot revive the lease.
             claim_state.renewing = True
         try:
             left = [claim_state for claim_state in due if claim_state.claim.id in self.claim_states]
@@ -169,11 +179,13 @@ class Renewer(ClaimRegistry):
 
     async def _renew_all(self, due: list[ClaimState], until: float) -> bool:
         sent = self.runtime.now()
-        # A waiting client may replace an expired claim meanwhile, so remember which claims are sent.
+        # Take a snapshot of the claims (lock queue entries) being renewed, because a waiting thread or task may replace
+        # an expired one while the request is in flight.
         claims = [claim_state.claim for claim_state in due]
         requests = list(self.engine.renew([(one.turnstile, claim) for one, claim in zip(due, claims, strict=True)]))
         answered: set[str] = set()
-        ended: set[str] = set()  # claims that this client ended while the engine renewed them
+        # This collects the ids of lock requests that this client ended while their renewal was in flight.
+        ended: set[str] = set()
         error: Exception | None = None
         for reply in await self.runtime.call_many(requests, max(LEAST_CALL_S, until - sent)):
             if isinstance(reply, Exception):
@@ -191,18 +203,22 @@ class Renewer(ClaimRegistry):
             if claim_state.claim.id != claim.id:
                 continue
             if claim.id not in answered and not claim_state.ended:
-                claim_state.unknown = True  # the request may still arrive, even after a release
+                # The unanswered renewal may still reach the server, even after the lock is released.
+                claim_state.unknown = True
                 claim_state.due = again_at
                 claim_state.check_at = NEVER_S
                 self.mark_unsure(claim_state, error)
             elif claim.id in ended and claim_state.ended == "lost":
-                # This client has given up the lease, but the engine has just renewed it. So release it.
+                # This client already regards the lease as lost, but the engine has just renewed it, so it has
+                # to be released explicitly.
                 claim_state.deadline = sent + claim_state.claim.ttl_s
                 self.release_later(claim_state, now)
         return error is None
 
     def _check_behind(self) -> None:
-        """Find out whether renewals are late, so that the client must not acquire more locks now."""
+        """Set ``behind`` to whether the renewal of leases is running late, and log a warning if so. While it is, the
+        client must not acquire more locks.
+        """
         first, now = self._renewals.first, self.runtime.now()
         behind = first is not None and first.deadline - now < first.claim.ttl_s / 3
         if behind and now >= self._warn_behind_at:
@@ -211,18 +227,21 @@ class Renewer(ClaimRegistry):
         self.behind = behind
 
     def behind_message(self) -> str:
-        """Return the error message for a client that may not acquire more locks, because its renewals are late."""
+        """Return the error message saying that this client is late in renewing its leases, and so
+        refuses to acquire more locks.
+        """
         return (
             f"renewals are late: this client has {len(self.claim_states):,} leases and queued claims on "
             f"{self.engine.capabilities.engine}, and takes no more until they are renewed in time again; hold fewer, "
             "or give them a longer ttl_s"
         )
 
-    # -- leases whose handle was garbage-collected
+    # The following methods release leases whose objects were garbage-collected while the lock was still held.
 
     def orphan(self, claim_state: ClaimState | None, leave: Callable[[], object] | None = None) -> None:
         """Release a lease in the background, because its object was garbage-collected."""
-        # If `leave` is given, it is called first, and the lease is kept if `leave` returns None.
+        # `leave` is an optional callback that runs first. It is used for sticky locks, whose lease the client keeps
+        # between uses. If it returns None, the lease is kept instead of released.
         self._orphans.append((claim_state, leave))
         self._mailbox.post(Signal(model.NUDGE))
 
@@ -242,8 +261,9 @@ class Renewer(ClaimRegistry):
         others = f", nor were those on {some_of(addresses[1:])}" if len(addresses) > 1 else ""
         try:
             warnings.warn(f"a lease on {addresses[0]} was never released{others}", ResourceWarning, stacklevel=2)
-        except ResourceWarning:  # the program may turn warnings into errors, which must not stop the renewer
-            log.exception("a lease was never released")
+        except ResourceWarning:
+            # The application may turn warnings into errors, and that must not stop the loop that renews leases.
+            log.exception("the program acquired a lock but never released its lease")
 
     def _release_orphan(self, claim_state: ClaimState) -> bool:
         if not self.remove(claim_state):
@@ -251,8 +271,6 @@ class Renewer(ClaimRegistry):
         self.end(claim_state, "released", "its handle was garbage-collected")
         self.release_later(claim_state, self.runtime.now())
         return True
-
-    # -- the end of the client
 
     async def close(self) -> None:
         """Release all leases of the client, and stop the background loop that renews them."""
@@ -281,7 +299,9 @@ class Renewer(ClaimRegistry):
         return len(batch) == AT_ONCE
 
     async def _stop_helper(self, helper: RenewalHelper) -> None:
-        """End the second process that renews leases, and kill it if that takes too long."""
+        """Ask the helper process that renews this client's leases to exit, and kill it if it has not done
+        so within `CLOSE_S` seconds.
+        """
         helper.dismiss()
         kill_at = self.runtime.now() + CLOSE_S
         until = kill_at + CLOSE_S
@@ -292,7 +312,8 @@ class Renewer(ClaimRegistry):
         """Mark all leases as lost in a forked child process, because they belong to its parent."""
         for claim_state in self.claim_states.values():
             claim_state.ended, claim_state.why = "lost", why
-            claim_state.handle = claim_state.life = None  # the forked child reports no events
+            # The lease belongs to the parent process, so the forked child must not report events about it to the hooks.
+            claim_state.handle = claim_state.life = None
         self.claim_states.clear()
         self._releases.clear()
         self._changed.clear()

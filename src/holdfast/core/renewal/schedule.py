@@ -16,15 +16,19 @@ AT_ONCE = 500
 class RenewalSchedule:
     """The leases of a client, sorted by the time of their next renewal or release."""
 
-    # When this time changes, the lease is added again. The old entry stays in the heap, and is skipped later.
+    # When a lease's due time changes, the lease is pushed onto the heap again. Its old entry stays there, and
+    # is skipped when it comes up.
 
     def __init__(self) -> None:
-        self._heap: list[tuple[float, int, list[ClaimState]]] = []  # time, a number that breaks ties, leases
+        # Each entry is (due time, a counter that breaks ties, the leases due at that time).
+        self._heap: list[tuple[float, int, list[ClaimState]]] = []
         self._numbers = itertools.count()
         self._entries = 0
 
     def __len__(self) -> int:
-        """Return the number of leases in the schedule, including outdated entries."""
+        """Return the number of entries in the renewal schedule. A lease that was rescheduled may count more than once,
+        because its old entry is not removed right away.
+        """
         return self._entries
 
     @property
@@ -56,8 +60,8 @@ class RenewalSchedule:
 
     def take(self, now: float) -> list[ClaimState]:
         """Remove the leases from the schedule that have to be renewed or released now, and return them."""
-        # If very many are due, only some of them are returned. If few are due, those that are due a little later are
-        # returned as well, so that their renewals share a request.
+        # The size of the result is limited, so some due leases may be left for the next call. If only a few are due,
+        # leases that are due soon are included, so that one request renews them all.
         taken: list[ClaimState] = []
         not_yet: list[tuple[float, list[ClaimState]]] = []
         early_s, checked = 0.0, 0
