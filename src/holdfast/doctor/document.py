@@ -7,7 +7,9 @@ from .findings import Finding, fine, note, of_nodes, risky, unsafe
 
 
 def judge(facts: EngineFacts) -> list[Finding]:
-    """Check whether the settings of a store are safe for locks."""
+    """Return the findings of ``holdfast doctor`` on whether the settings of a document store, such as
+    MySQL, are safe for locks.
+    """
     return of_nodes(facts.nodes, clock, commits, primary)
 
 

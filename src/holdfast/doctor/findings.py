@@ -61,9 +61,10 @@ def fine(check: str, what: str) -> Finding:
 
 
 def of_nodes(nodes: Iterable[NodeFacts], *checks: Callable[[NodeFacts], Finding | None]) -> list[Finding]:
-    """Run the checks on each server that replied, and return their results.
+    """Run each of ``checks`` on each of the servers in ``nodes`` that replied, and return the
+    findings for `holdfast doctor`.
 
-    Equal results for several servers are merged.
+    If several servers have the same finding, it is returned once and lists all of them.
     """
     readable = [node for node in nodes if node.says or node.unread]
     found: dict[Finding, list[str]] = {}
@@ -81,20 +82,23 @@ def by_severity(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def number(node: NodeFacts, name: str, default: float = 0.0) -> float:
-    """Return the setting ``name`` of a server as a number, or ``default`` if the server did not report it."""
+    """Return the setting ``name`` of the server ``node`` as a number, or ``default`` if the server
+    reported no number for it.
+    """
     try:
         return float(node.says[name])
     except (KeyError, ValueError):
         return default
 
 
-# -- checks that several engines share
+# The following checks are shared by several engines.
 
 
 def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:
-    """Report the servers that did not reply.
+    """Return a `holdfast doctor` finding about the servers that could not be reached, or an empty list if all replied.
 
-    This is "unsafe" if fewer than ``enough`` servers replied, so that no lock works, and otherwise "risky".
+    Its severity is "unsafe" if fewer than ``enough`` servers replied, so that no lock can be
+    acquired, and "risky" otherwise.
     """
     away = [node for node in facts.nodes if node.trouble]
     if not away:

@@ -92,7 +92,8 @@ def watch_pauses(watch_s: float) -> Pauses:
     """
     over: list[float] = []
     collections: list[float] = [0.0]
-    # A garbage collection that is already running is ignored, because its start is not known.
+    # `began` is the start time of the current garbage collection. Infinity makes the measurement ignore a collection
+    # that was already running, whose start is unknown.
     began = math.inf
 
     def collected(phase: str, info: Mapping[str, Any]) -> None:
@@ -159,10 +160,10 @@ def ntp_state() -> NtpState | None:
 
 
 def throttling(stat: str | None) -> tuple[float, float] | None:
-    """Return how long and how often a CPU limit has stopped a container.
+    """Return for how many seconds a CPU limit has throttled a container, and in what fraction
+    of the scheduling periods.
 
-    The results are the seconds, and the share of the scheduling periods. ``stat`` is the text of the control group's
-    file cpu.stat. The result is None if the text lacks these numbers.
+    ``stat`` is the content of the cgroup's file cpu.stat. Return None if it lacks these numbers.
     """
     found = {name: int(value) for name, value in re.findall(r"^(\w+) (\d+)$", stat or "", re.MULTILINE)}
     if "nr_throttled" not in found:
@@ -187,7 +188,7 @@ def _text(path: str) -> str | None:
     return None
 
 
-# -- judging
+# The following functions evaluate the measurements of this machine and report problems.
 
 
 def judge(machine: Machine) -> list[Finding]:

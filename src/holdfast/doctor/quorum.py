@@ -24,7 +24,9 @@ def judge(facts: EngineFacts) -> list[Finding]:
 
 
 def duplicates(facts: EngineFacts) -> list[Finding]:
-    """Report each server that the URL names more than once."""
+    """Return a finding for each Redis server that appears more than once in the quorum's URL, even
+    under different addresses.
+    """
     runs = Counter(node.says["run_id"] for node in facts.nodes if "run_id" in node.says)
     found: list[Finding] = []
     for run, times in runs.items():

@@ -33,7 +33,7 @@ def judge(facts: EngineFacts) -> list[Finding]:
     return found + clocks(facts.nodes, CLOCK_WHY)
 
 
-# -- each server
+# Each of the following functions checks one aspect of a single Redis server.
 
 
 def version(node: NodeFacts) -> Finding | None:
@@ -82,7 +82,7 @@ def serves(node: NodeFacts) -> Finding | None:
 
 
 def writes(node: NodeFacts) -> Finding | None:
-    """Report a server that refuses all writes."""
+    """Return a finding for `holdfast doctor` if this Redis server refuses all writes, else None."""
     needed, present = number(node, "min-replicas-to-write"), number(node, "min_slaves_good_slaves")
     if "min_slaves_good_slaves" in node.says and present < needed:
         return unsafe(
@@ -253,9 +253,11 @@ def idle(node: NodeFacts) -> Finding | None:
     )
 
 
-# -- for the suggested length of leases
+# The following functions estimate the server's delays, from which `holdfast doctor` suggests a lease length.
 
 
 def server_pause_s(facts: EngineFacts) -> float:
-    """Return the longest pause of a Redis server during its last fork, in seconds."""
+    """Return how many seconds the most recent fork blocked a Redis server. With several servers,
+    return the longest such pause.
+    """
     return max((number(node, "latest_fork_usec") / 1e6 for node in facts.nodes), default=0.0)

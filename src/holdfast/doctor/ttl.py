@@ -46,7 +46,9 @@ class TtlSuggestion(NamedTuple):
     """The shortest length of leases that outlasts a failover."""
 
     def in_words(self) -> str:
-        """Return a text that shows how the shortest recommended lease was calculated."""
+        """Return the formula, with the measured values filled in, from which the minimum
+        lease length was calculated.
+        """
         parts = {
             "a pause of the client": self.pause_s,
             "a pause of the server": self.server_pause_s,
@@ -65,7 +67,9 @@ def suggest(
     least_ttl_s: float = 0.0,
     most_ttl_s: float | None = None,
 ) -> TtlSuggestion:
-    """Suggest a length for leases that is enough for the measured pauses and round trips."""
+    """Suggest a lease length that leaves enough time for renewals, given the measured process pauses
+    and network round-trip times.
+    """
     pause_s = max(LEAST_PAUSE_S, PAUSE_TIMES * worst_pause_s)
     trips_s = TRIPS * trip_p99_s
     needs_s = pause_s + server_pause_s + trips_s
@@ -78,7 +82,12 @@ def suggest(
 
 
 def judge(ttl_s: float, suggestion: TtlSuggestion, least_ttl_s: float, most_ttl_s: float | None) -> list[Finding]:
-    """Check whether leases of ``ttl_s`` seconds are long enough, and allowed by the engine."""
+    """Return `holdfast doctor`'s findings on the lease length ``ttl_s``: whether it is long enough, and
+    whether the engine allows it.
+
+    ``suggestion`` is derived from measured pauses and round trips. ``least_ttl_s`` and
+    ``most_ttl_s`` are the engine's limits.
+    """
     check, found = "ttl", list[Finding]()
     if ttl_s < least_ttl_s or (most_ttl_s is not None and ttl_s > most_ttl_s):
         limit = f"{least_ttl_s:g} or more" if ttl_s < least_ttl_s else f"{most_ttl_s:g} or less"

@@ -56,7 +56,9 @@ def session(facts: EngineFacts) -> list[Finding]:
 
 
 def ensemble(size: int, servers: list[NodeFacts]) -> list[Finding]:
-    """Check how many servers of a ZooKeeper ensemble may fail. Also check whether the URL names all of them."""
+    """Check how many of the ``size`` servers of a ZooKeeper ensemble can fail before locks stop working, and whether
+    the connection URL lists all of them. Return the findings for `holdfast doctor`.
+    """
     check = "ensemble"
     if any(node.says.get("mode") == "standalone" for node in servers):
         return majority(check, 1, 1, "servers")

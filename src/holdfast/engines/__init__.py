@@ -69,7 +69,10 @@ def read_url(text: str) -> SecretUrl:
     source, _, name = text.partition(":")
     if source == "env":
         if not (found := os.environ.get(name, "").strip()):
-            raise Misuse(f"the environment variable {name} has no URL: set it, or name another one with env:NAME")
+            raise Misuse(
+                f"the environment variable {name} has no URL in it: set it to the URL of the lock server, or name "
+                "another variable with env:NAME"
+            )
         return SecretUrl(found)
     if source == "file":
         try:
@@ -78,7 +81,7 @@ def read_url(text: str) -> SecretUrl:
             lines = decode_text(data).split()
         except (OSError, ValueError) as error:
             reason = error.strerror if isinstance(error, OSError) else "it is not text"
-            raise Misuse(f"the file {name}, which should have a URL, cannot be read: {reason}") from None
+            raise Misuse(f"the file {name}, which should contain the engine's URL, cannot be read: {reason}") from None
         if len(lines) != 1 or len(data) > MAX_URL_BYTES:
             raise Misuse(
                 f"the file {name} should have one line with a URL of at most {MAX_URL_BYTES:,} bytes, and nothing else"
@@ -88,10 +91,10 @@ def read_url(text: str) -> SecretUrl:
 
 
 def resolve(target: Any, namespace: str, scope: Scope | None) -> Engine:
-    """Return the object that stores locks on the server that ``target`` names, which is a URL or a client object.
+    """Return the engine (the backend that stores locks) for ``target``, which is a URL or a client object.
 
-    Raises `Unsupported` if the engine cannot be shared as widely as ``scope`` requires: within this process, this
-    machine, or by many machines.
+    ``scope`` says how widely the locks must be shared: within one "process", one "machine", or a "fleet" of machines.
+    Raises `Unsupported` if the engine cannot share them that widely.
     """
     if target is None and "HOLDFAST_URL" not in os.environ and scope in (None, "machine", "process"):
         from .sqlite.engine import default_url
@@ -107,14 +110,16 @@ def resolve(target: Any, namespace: str, scope: Scope | None) -> Engine:
     if scope is not None and scopes.index(reach) < scopes.index(scope):
         name = engine.capabilities.engine
         raise Unsupported(
-            f"the {name} engine reaches one {reach} only, but scope={scope!r} was requested: use the URL of a server"
+            f"the {name} engine shares locks within one {reach} only, but scope={scope!r} was requested: use "
+            "the URL of a server"
         )
     return engine
 
 
 @hide_variables
 def engine_for(target: Any, namespace: str = "") -> Engine:
-    """Return the object that stores locks at a URL, or where a client object such as a redis.Redis connects to.
+    """Return the engine (the backend that stores locks) for ``target``, which is a URL or a client
+    object such as a redis.Redis.
 
     Raises `Misuse` if the URL is not valid, and `Unsupported` if the engine's client library is not installed.
     """
@@ -136,7 +141,7 @@ def engine_for(target: Any, namespace: str = "") -> Engine:
         )
     scheme, mark, rest = target.partition("://")
     if not mark:
-        raise Misuse(f"{SecretUrl(target)!r} is not a URL; known: {KNOWN_URLS}")
+        raise Misuse(f"{SecretUrl(target)!r} is not a URL; known kinds of URL: {KNOWN_URLS}")
     if scheme == "memory":
         from .memory import shared
 
@@ -159,7 +164,10 @@ def engine_for(target: Any, namespace: str = "") -> Engine:
         made = getattr(_load(module, f"document.stores.{module}"), store)(target)
         return cast(Engine, _load("document").DocumentEngine(made, namespace))
     if plus and kind in ("sqlite", "mysql", "mariadb", *POSTGRES_SCHEMES):
-        raise Misuse(f"{shown(scheme)} is for SQLAlchemy, which takes the name of a driver: write {kind}:// here")
+        raise Misuse(
+            f"the URL scheme {shown(scheme)} is for SQLAlchemy; holdfast takes no driver name in a URL: write "
+            f"{kind}:// here"
+        )
     raise Misuse(f"no engine is called {shown(scheme)}; known: {KNOWN_URLS}")
 
 

@@ -44,7 +44,8 @@ class MemoryEngine(MemoryState):
     def async_link(self) -> AsyncMemoryLink:
         return AsyncMemoryLink(self)
 
-    # -- requests, whose body is a function; the link calls it and holds the lock
+    # The body of each request below is a function. The link (the client's connection object) calls it while
+    # holding the engine's mutex.
 
     def ping(self) -> Request[None]:
         return Request("ping", lambda: None, _same)
@@ -143,9 +144,9 @@ class MemoryLink:
 
 
 class AsyncMemoryLink:
-    """The connection of one client to locks in the memory of this process, for an event loop."""
+    """An asyncio client's connection to the in-memory engine, whose locks exist only within this process."""
 
-    # Each call lets other tasks run first.
+    # Each call yields to the event loop before it runs, so that other tasks get a turn.
 
     lifeline = None
 

@@ -47,11 +47,14 @@ class _Cell:
 
 
 class MemoryState:
-    """Locks, other queues and cells (stored values) in the memory of this process."""
+    """The data of the in-memory engine: the queues of its locks, elections and groups, and the values
+    that locks protect (cells).
+    """
 
-    # The caller must hold the mutex `lock` during each method. `clock` returns the time in seconds by which leases
-    # expire. `tokens_us` returns the time in microseconds, from which new tokens are made. `tombstones` says whether to
-    # remember which clients have left a queue. Only tests whose requests arrive late or twice need that.
+    # The caller must hold the mutex `lock` while it calls any method. `clock` returns the time in seconds that is
+    # used to expire leases. `tokens_us` returns the time in microseconds from which new fencing tokens are derived.
+    # `tombstones` says whether to remember which clients have left a queue, which is needed only in tests that
+    # delay or duplicate requests.
 
     Changes: ClassVar[type[QueueChange]] = QueueChange
     """The class that decides about queues."""
@@ -68,17 +71,19 @@ class MemoryState:
         self.tokens_us = tokens_us
         self.identity = f"memory:{os.urandom(8).hex()}"
         self.lock = threading.RLock()
-        # The number of calls so far. An operation starts again if a signal handler has made a call meanwhile.
+        # This counts the calls to the engine. An operation restarts if the count changes while it runs, which means
+        # that a signal handler has made a call.
         self.calls = 0
         self.queues: dict[str, ClaimQueue] = {}
         self.last_token = 0
-        # The tombstones are in the order in which they expire.
+        # A tombstone records that a client has left a lock's queue, so that a delayed request cannot add it again.
+        # Tombstones are kept in order of expiry.
         self.tombstones: OrderedDict[tuple[str, str], Tombstone] = OrderedDict()
         self.cells: dict[str, _Cell] = {}
         self.inboxes: dict[str, Deliver] = {}
         self.watchers: dict[str, set[str]] = {}
 
-    # -- the turnstile
+    # The following methods operate on turnstiles (the queues of locks, semaphores, elections and groups).
 
     def _change(self, turnstile: Turnstile, operate: Callable[[QueueChange], T], claim_id: str = "") -> T:
         address, key = turnstile.address, (turnstile.address, claim_id)
@@ -93,12 +98,15 @@ class MemoryState:
             reply: T | Misuse
             try:
                 reply = operate(change)
-            except Misuse as error:  # the expired clients are removed all the same
+            except Misuse as error:
+                # Raise this error only after saving the queue, so that the expired entries that were
+                # removed from it stay removed.
                 reply = error
             after, token, buried = change.after, change.last_token, change.tombstones.get(claim_id)
             if self.calls != calls:
                 continue
-            # No signal handler can run between the check above and the end of these assignments.
+            # The assignments below contain no point at which Python runs a signal handler, so no handler can change the
+            # state after the check above.
             self.last_token = token
             if buried is not None:
                 self.tombstones[key] = buried
@@ -156,7 +164,7 @@ class MemoryState:
         if deliver := self.inboxes.get(inbox):
             deliver(signal)
 
-    # -- the cell
+    # The following methods work on cells (values that only a lock's holder may write).
 
     def _open(self, name: str, fence: Fence) -> CellReply:
         cell = self.cells.get(name)

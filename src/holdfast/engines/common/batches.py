@@ -12,7 +12,9 @@ CLAIMS_AT_ONCE = 1000
 
 
 def by_turnstile(items: Sequence[tuple[Turnstile, Claim]], most: int) -> Iterator[list[tuple[Turnstile, Claim]]]:
-    """Group lease renewals by lock, and yield them in batches."""
+    """Split the lease renewals in ``items`` into batches, keeping those for the same lock together. Each batch
+    covers at most ``most`` locks.
+    """
     queues: dict[Hashable, list[tuple[Turnstile, Claim]]] = {}
     for turnstile, claim in items:
         queues.setdefault(claim.id if turnstile.announces else turnstile, []).append((turnstile, claim))

@@ -12,7 +12,11 @@ from ...model import CellReply, CellSnapshot, Change, Fence
 
 
 class CellHead(NamedTuple):
-    """The stored state of a cell, without its keyed entries."""
+    """The stored state of a cell (a value that only a lock's holder may write), without the cell's key-value entries.
+
+    It consists of the current writer's fencing token, a version number, the value, and the id
+    and reply of the last write.
+    """
 
     fence: Fence
     version: int = 1
@@ -21,9 +25,12 @@ class CellHead(NamedTuple):
 
 
 class CellPut(NamedTuple):
-    """The result of a write to a cell: the reply, and what has to be stored."""
+    """The outcome of a write to a cell (a value that only a lock's holder may write): the reply for the client, and the
+    data that the engine must store.
+    """
 
-    # `head` is None if nothing has to be written.
+    # `head` is the cell's new state, apart from its key-value entries, which are in `entries`. It is None
+    # if nothing has to be stored.
 
     reply: CellReply
     head: CellHead | None = None
@@ -31,7 +38,12 @@ class CellPut(NamedTuple):
 
 
 def open_cell(head: CellHead | None, fence: Fence) -> tuple[CellReply, CellHead]:
-    """Let the holder of a lease write a cell (a stored value). Return the reply and the new state of the cell."""
+    """Accept or refuse a request to become the writer of a cell (a value that only a lock's holder may write). Return
+    the reply and the cell's new state.
+
+    ``head`` is the cell's stored state, or None for a new cell. ``fence`` holds the caller's fencing token. The request
+    is refused if the cell has seen a newer token.
+    """
     if head is None:
         return CellReply(True, 1, fence.token, turnstile=fence.turnstile), CellHead(fence)
     stored = head.fence
@@ -55,7 +67,11 @@ def put(
     value: bytes | None,
     changes: Sequence[Change],
 ) -> CellPut:
-    """Write to a cell (a stored value), unless another client may write it now or has changed it."""
+    """Compute the reply to a write to a cell (a stored value with entries), and the cell's new state.
+
+    The write is refused unless ``fence``, the writer's permission, and ``version`` match those in ``head``, the cell's
+    current state. A repeated write with the same ``op_id`` gets the earlier reply.
+    """
     if head is None:
         return CellPut(CellReply(False))
     if head.fence == fence and head.last_put[0] == op_id:
@@ -76,6 +92,10 @@ def put(
 
 
 def read(head: CellHead, entries: Mapping[str, bytes], keys: Sequence[str] | None, with_value: bool) -> CellSnapshot:
-    """Return the value and the entries of a cell."""
+    """Return a snapshot of a cell (a stored value with key-value entries), given its header and all its entries.
+
+    The snapshot contains the entries named in ``keys`` (all if None), and the cell's value only
+    if ``with_value`` is true.
+    """
     wanted = dict(entries) if keys is None else {key: entries[key] for key in keys if key in entries}
     return CellSnapshot(head.value if with_value else None, head.version, head.fence.token, head.fence.claim, wanted)

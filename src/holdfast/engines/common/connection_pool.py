@@ -41,8 +41,8 @@ class NoFreeConnection(Unavailable):
 class ConnectionPool(Generic[C]):
     """A pool of up to ``size`` connections. If all are in use, threads wait for one.
 
-    ``connect`` opens a connection, and takes a timeout in seconds. ``server`` is the server's name for messages.
-    ``refresh`` is called with a connection that was idle for some time, and returns the connection to use instead.
+    ``connect(timeout_s)`` is called to open a connection. ``server`` is the server's name, for error messages.
+    ``refresh`` is called before a long-idle connection is reused, and returns the connection to use in its place.
     """
 
     def __init__(
@@ -158,14 +158,15 @@ class ConnectionPool(Generic[C]):
     def _new(self, timeout_s: float) -> C:
         if self.closed:
             raise Misuse("this client is closed")
-        # The earlier attempts of a call may have used up its time, and a socket refuses a negative timeout.
+        # Earlier attempts may have used up the whole timeout. Keep it positive, because a socket
+        # rejects a negative timeout.
         connection = self._connect(max(0.001, timeout_s))
         self._open.add(connection)
         return connection
 
     def _wait(self, timeout_s: float) -> C | None:
         """Wait until another thread gives back a connection, and return this connection."""
-        # Return None if the caller has to open a new connection.
+        # The result is None if the pool has room for another connection, which the caller then has to open.
         ticket: ThreadQueue[C | None] = ThreadQueue()
         self._waiting.append(ticket)
         self._serve()

@@ -23,7 +23,9 @@ CLOCK_READINGS = 8
 
 
 class ClockOffset(NamedTuple):
-    """The difference between a server's clock and this machine's, which is exact to ``within_s`` seconds."""
+    """The measured difference between a server's clock and this machine's. ``offset_s`` is accurate to
+    within ``within_s`` seconds.
+    """
 
     offset_s: float
     within_s: float
@@ -48,7 +50,7 @@ class NodeFacts:
 
 
 class ServerAccess(NamedTuple):
-    """The addresses of the servers that store locks, and how secure the connections to them are."""
+    """How a client connects to the lock servers: their host names, and whether it uses authentication and TLS."""
 
     hosts: tuple[str, ...]
     """The names or addresses of the servers, without ports."""
@@ -115,8 +117,8 @@ def ask_each(servers: Sequence[tuple[str, Callable[[], NodeFacts]]]) -> list[Nod
 
 def measure(call: Callable[[], Any], measure_s: float, count: int = MAX_CALLS) -> list[float]:
     """Call a function repeatedly, and return how many seconds each call took."""
-    # This ends after `count` calls or `measure_s` seconds.
-    # The first call is not measured, because it may be slower than all later calls.
+    # Measuring stops after `count` calls or `measure_s` seconds, whichever comes first. The first call is not measured,
+    # because it may be slower than all later calls.
     call()
     until = monotonic() + measure_s
     took_s: list[float] = []

@@ -57,8 +57,10 @@ def as_operation(request: Request[T]) -> Generator[Sequence[Any], Sequence[Any],
 
 
 def in_batches(operations: Sequence[T]) -> Iterator[Sequence[T]]:
-    """Yield the first operation alone, and the others in batches."""
-    # The others may need something that the first one creates, such as an etcd lease.
+    """Split ``operations`` into batches to run together, and yield them. The first
+    operation gets a batch of its own.
+    """
+    # The first operation runs alone because it may create something that the others need, such as an etcd lease.
     yield operations[:1]
     for start in range(1, len(operations), AT_ONCE):
         yield operations[start : start + AT_ONCE]
@@ -67,8 +69,8 @@ def in_batches(operations: Sequence[T]) -> Iterator[Sequence[T]]:
 class ParallelOperations:
     """Runs several generators that yield requests at the same time, so that their requests can be sent together."""
 
-    # The caller sends `requests` and passes on the replies, until `requests` is empty. Then `results` has the result of
-    # each generator, or the exception that it raised.
+    # The caller sends `requests` to the server and passes the replies to `receive`, and repeats this until `requests`
+    # is empty. Then `results` has the result of each generator, or the exception that it raised.
 
     def __init__(self, operations: Iterable[Operation]) -> None:
         self._operations = list(operations)
@@ -79,7 +81,9 @@ class ParallelOperations:
         self._advance([(index, None) for index in range(len(self._operations))])
 
     def receive(self, replies: list[Any]) -> None:
-        """Pass the replies to the generators that wait for them."""
+        """Split the ``replies`` to the last combined batch of requests, and resume each generator with the
+        replies to its own requests.
+        """
         shares: list[tuple[int, list[Any] | None]] = []
         start = 0
         for index, count in self._counts:

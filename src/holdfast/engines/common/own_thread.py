@@ -13,8 +13,9 @@ T = TypeVar("T")
 
 def in_own_thread(function: Callable[[], T]) -> T:
     """Call ``function`` in a new thread, where no signal handler can interrupt it."""
-    # Returns its result or raises its error. If the caller is interrupted, the function still runs to its end.
-    # A signal handler could wait for ever for a lock of the main thread. In other threads, no signal handler runs.
+    # Return the function's result, or raise its exception. If the caller is interrupted, the function still runs to its
+    # end. Python runs signal handlers only in the main thread, where a handler could wait forever for a mutex that the
+    # interrupted function holds.
     done: ThreadQueue[tuple[T | None, BaseException | None]] = ThreadQueue()
 
     def call() -> None:

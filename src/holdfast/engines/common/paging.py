@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 
 def names_after(names: Sequence[str], start: str, most: int) -> tuple[Sequence[str], str]:
-    """Return the next page of sorted names, and the name after which the following page begins."""
+    """Return one page of the sorted list ``names``, and the value to pass as ``start`` to get the next page."""
     # The page has up to `most` names that come after `start`. The second value is '' if it is the last page.
     first = bisect.bisect_right(names, start)
     page = names[first : first + most]

@@ -19,8 +19,9 @@ from ...model import NEVER_S, Claim, ClaimStatus, ClaimView, Listed, Signal, Sna
 class QueueTime(NamedTuple):
     """The time of an operation on a queue, in seconds."""
 
-    # A lease is over if it ended before `now`. A new lease begins at `leases_from`, which is later than `now` if the
-    # time is known only roughly. `token_us` is the wall clock's time in microseconds, for new tokens.
+    # A lease counts as expired if it ended before `now`. New leases start at `leases_from`, which is later than `now`
+    # if the current time is known only approximately. `token_us` is the wall-clock time in microseconds, from which new
+    # fencing tokens are derived.
 
     now: float
     leases_from: float
@@ -30,7 +31,8 @@ class QueueTime(NamedTuple):
 class QueueEntry(NamedTuple):
     """One client's entry in the queue of a lock."""
 
-    # `wanted` is set once the client was told that others wait. `renewals` counts the renewals of the lease.
+    # `wanted` is set once this client has been told that other clients are waiting for the lock. `renewals` counts how
+    # often its lease was renewed.
 
     claim: Claim
     capacity: int
@@ -65,11 +67,11 @@ NO_TOMBSTONES: Mapping[str, Tombstone] = {}
 
 
 class QueueChange:
-    """A change to the queue of a lock: clients join, leave or renew their leases.
+    """One update of a lock's queue, in which clients join, leave or renew their leases.
 
-    It works on a copy of the queue. First, expired clients are removed, and the next ones get the lock. Afterwards,
-    ``after`` is the new queue, or None if it is empty. ``signals`` has the notifications to send, each with the inbox
-    of its receiver, which is None for all clients that watch the queue.
+    The update works on a copy of the queue. It starts by removing expired entries and granting the lock to the next
+    clients. When it is done, ``after`` is the new queue, or None if that is empty. ``signals`` lists the notifications
+    to send, each with its recipient's address; an address of None means all clients that watch the queue.
     """
 
     def __init__(
@@ -96,13 +98,17 @@ class QueueChange:
 
     @property
     def after(self) -> ClaimQueue | None:
-        """The new queue of the lock, or None if it is empty."""
+        """The lock's queue after this update, or None if the queue is now empty."""
         return ClaimQueue(self.turnstile, self.claims) if self.claims else None
 
-    # -- operations
+    # The following methods are the operations that clients can request on a lock's queue.
 
     def enter(self, claim: Claim, nowait: bool) -> ClaimStatus:
-        """Add a client to the queue of a lock. Raises `Misuse` if the lock has a different capacity."""
+        """Add a client's lock request to the queue, and return its status. With ``nowait``, add it
+        only if it is granted at once.
+
+        Raises `Misuse` if the lock is in use with a different capacity (number of permits).
+        """
         buried = self.tombstones.get(claim.id)
         if buried is not None and buried.until > self._moment.now:
             return ClaimStatus(State.TOMBSTONED)
@@ -129,8 +135,13 @@ class QueueChange:
         return self.status(claim.id)
 
     def leave(self, claim_id: str, tombstone: bool, tombstone_s: float = TOMBSTONE_S) -> bool:
-        """Remove a client from the queue of a lock. Return whether it was there."""
-        # A tombstone is kept for `tombstone_s` seconds; 0 stores none.
+        """Remove a client's entry from the queue of a lock, and return whether the entry was there.
+
+        With ``tombstone``, or if there is no such entry, remember the removal so that a delayed request
+        cannot add the entry again.
+        """
+        # A tombstone records the removal, so that a delayed request cannot add the client again. It is kept for
+        # `tombstone_s` seconds; if that is 0, none is stored.
         buried, now = self.tombstones.get(claim_id), self._moment.now
         if buried is not None and buried.until > now:
             return buried.existed
@@ -183,7 +194,7 @@ class QueueChange:
         admitted = sum(entry.admitted for entry in self.claims.values())
         return Listed(self.turnstile, admitted, len(self.claims) - admitted)
 
-    # -- steps
+    # The following methods are the steps from which the operations on a lock's queue are built.
 
     def admit(self) -> None:
         """Give the lock to the next clients in the queue, and notify them."""
@@ -199,10 +210,13 @@ class QueueChange:
         self._announce()
 
     def mark_wanted(self) -> None:
-        """Notify the holders of the lock that other clients wait for it."""
+        """Tell the lock's holders that another client is waiting for the lock: flag their queue entries as ``wanted``,
+        and prepare a notification for each. Holders that are already flagged are skipped.
+        """
         for id, entry in self.claims.items():
             if entry.admitted and not entry.wanted:
-                self.claims[id] = entry._replace(wanted=True)  # replaces a value, so the loop may go on
+                # Assigning to an existing key does not resize the dictionary, so it is safe during the iteration.
+                self.claims[id] = entry._replace(wanted=True)
                 self.signals.append((entry.claim.inbox, Signal(model.WANTED, id)))
                 self.changed = True
 
@@ -211,7 +225,9 @@ class QueueChange:
             self.signals.append((None, Signal(model.CHANGED, self.turnstile.address)))
 
     def status(self, claim_id: str) -> ClaimStatus:
-        """Return whether a client in the queue has the lock or waits for it."""
+        """Return the status of the lock request ``claim_id``: whether it holds the lock or is still
+        waiting, and its fencing token.
+        """
         entry = self.claims[claim_id]
         if entry.admitted:
             wanted = entry.wanted or not all(other.admitted for other in self.claims.values())

@@ -17,7 +17,10 @@ Since version 3.13, Python has OpenSSL check that (VERIFY_X509_STRICT). libpq do
 
 
 def reason(error: object) -> str:
-    """Return the text of a connection error. Explain why Python 3.13 or later refuses a server's certificate."""
+    """Return the message of a connection error.
+
+    If the cause is the stricter certificate check of Python 3.13 and later, add how to fix the server's certificate.
+    """
     text = str(error)
     if not any(rule in text for rule in STRICT_RULES):
         return text

@@ -23,13 +23,17 @@ def is_host(text: str) -> bool:
 
 def parse_options(query: str, *, may_be_empty: bool = True) -> dict[str, str]:
     """Return the options that follow the ``?`` of a URL."""
-    # Raises `Misuse` if an option has no `=`, or is given twice with different values. With `may_be_empty=False`, so it
-    # does for an option with an empty value.
+    # Raises `Misuse` if an option has no `=`, or is given twice with different values. With `may_be_empty=False`, an
+    # empty value raises `Misuse` too.
     options: dict[str, str] = {}
-    # If there is an @, the ? probably belongs to a password, which must not be shown.
+    # An @ in the query suggests that the URL was split at a ? inside the password. Errors
+    # must not quote the query then.
     is_secret = "@" in query
     if any(pair and "=" not in pair for pair in query.split("&")):
-        raise Misuse("an option of this URL has no value: write ?name=value&name=value, and in a password ? as %3F")
+        raise Misuse(
+            "an option of this URL has no value: write options as ?name=value&name=value; a ? in a password must "
+            "be written as %3F"
+        )
     if not may_be_empty and any(pair.endswith("=") for pair in query.split("&")):
         raise Misuse("an option of this URL has an empty value: set it, or leave the option out")
     for name, value in parse_qsl(query, keep_blank_values=True):

@@ -19,7 +19,11 @@ ATTEMPTS = 3
 
 
 def ring(ask: Ask, new_id: Callable[[], str], inbox: str, signals: Sequence[Signal]) -> Steps[None]:
-    """Add notifications to the bell of a client. Errors are ignored, since clients also read their queues."""
+    """Wake the client ``inbox`` by appending the notifications ``signals`` to its bell, a document
+    that it watches for changes.
+
+    Errors are ignored, because a client that misses a notification still polls the queues of its locks.
+    """
     key, lines = bell_of(inbox), "".join(f"{one.kind} {one.key}\n" for one in signals)
     earlier, version = "", None
     with contextlib.suppress(HoldfastError):
@@ -31,5 +35,5 @@ def ring(ask: Ask, new_id: Callable[[], str], inbox: str, signals: Sequence[Sign
 
 
 def signals_in(bell: Document) -> list[Signal]:
-    """Return the notifications in a bell."""
+    """Parse the lock notifications in ``bell``, a document that other clients write in order to wake this client."""
     return [Signal(kind, key) for kind, _, key in (line.partition(" ") for line in bell.text.splitlines()[1:])]

@@ -9,8 +9,13 @@ SPARE_S = 86400.0
 
 
 def keep_s(key: str, text: str) -> float | None:
-    """Return after how many seconds without a write an unused document can be deleted, or None to keep it for good."""
-    # Each renewal of a lease is a write. So if a queue was not written for as long as its longest lease, it is empty.
+    """Return for how many seconds after its last write a stored document must be kept, or None
+    if it must be kept forever.
+
+    ``key`` and ``text`` are the document's key and JSON content. Stores that expire documents by themselves use this.
+    """
+    # A document that holds a lock's queue is rewritten at every lease renewal. So once it has gone unwritten for longer
+    # than the longest TTL in it, all its leases have expired.
     if key.startswith(("bell.", "probe.")):
         return SPARE_S
     if not key.startswith("queue."):

@@ -55,9 +55,13 @@ REST_WITHOUT_CLOCK_S = 3600.0
 
 
 class Outcome(NamedTuple, Generic[S, T]):
-    """The result of a change to a document: its new content, the reply, and the notifications to send."""
+    """The result of applying an operation to a stored document, such as the queue of a lock.
 
-    # If nothing has to be written, `state` is the same object as before.
+    It holds the document's new content, the reply for the caller, and the notifications to send to clients.
+    """
+
+    # If the operation changed nothing, `state` is the same object that the operation received. The
+    # document is then not written.
 
     state: S
     reply: T
@@ -65,7 +69,9 @@ class Outcome(NamedTuple, Generic[S, T]):
 
 
 class Environment(NamedTuple):
-    """The clocks and random numbers that a client of the store uses."""
+    """What a document store's client needs from its surroundings: clocks, random numbers and
+    ids, and the store's limits.
+    """
 
     clock: Callable[[], float]
     wall: Callable[[], float]
@@ -81,7 +87,7 @@ class Environment(NamedTuple):
 
 
 class DocumentClient:
-    """Changes the queues of locks and the stored values (cells) in a document store, for one client."""
+    """One client's operations on the lock queues and stored values (cells) that are kept in a document store."""
 
     def __init__(self, environment: Environment, namespace: str, inbox: str, nudge: Callable[[float], None]) -> None:
         self.inbox = inbox
@@ -99,10 +105,13 @@ class DocumentClient:
         self._is_ready = False
         self._request_s = 0.001
 
-    # -- calls of the store
+    # The following methods make the individual calls to the document store.
 
     def _ask(self, until: float, method: str, *args: Any) -> Steps[Any]:
-        """Send a request to the store, and again after each pause that the store asks for."""
+        """Call ``method`` of the document store, and return its reply.
+
+        If the store throttles the call, pause and retry, but not beyond the time ``until``.
+        """
         while True:
             began = self._clock()
             reply = yield Call(method, args)
@@ -120,7 +129,9 @@ class DocumentClient:
                 return reply
 
     def _prepare(self, until: float) -> Steps[None]:
-        """Check the store before the first request, and read its clock regularly."""
+        """Prepare the document store for a request: check its data format on first use, and read its clock again when
+        the last reading is stale.
+        """
         if not self._is_ready:
             yield from check_store(functools.partial(self._ask, until), self._environment.new_id)
             if (yield from self._read_clock(until, StoreClock(self._clock))) is None:
@@ -137,7 +148,7 @@ class DocumentClient:
             self._timing = clock
         return told
 
-    # -- documents
+    # The following methods read and write single documents.
 
     def _read(self, form: Format[S], key: str, name: str, known: Known[S] | None, until: float) -> Steps[Known[S]]:
         asked_at = self._clock()
@@ -151,8 +162,9 @@ class DocumentClient:
     def _write(self, key: str, text: str, version: Any, until: float) -> Steps[Any]:
         if len(text) > self._environment.most_bytes:
             raise Misuse(
-                f"the document {key} would have {len(text):,} bytes, and this store takes "
-                f"{self._environment.most_bytes:,}: fewer clients may wait for one name here, and a cell holds less"
+                f"the document {key} would have {len(text):,} bytes, but this store allows at most "
+                f"{self._environment.most_bytes:,}: let fewer clients wait for the same lock or, if the "
+                "document holds a cell's value, keep less data in the cell"
             )
         if every_s := self._environment.write_every_s:
             early_s = self._written_at.get(key, -every_s) + every_s - self._clock()
@@ -176,9 +188,11 @@ class DocumentClient:
         is_newest: bool = False,
         is_urgent: bool = False,
     ) -> Steps[T]:
-        """Change a document in the store.
+        """Update the document ``key`` by compare-and-set, and retry with the new content if another
+        client has changed it first.
 
-        If another client has changed it meanwhile, try again with the new content.
+        ``decide`` computes the new state and the result to return from the current state. ``known`` is the cached copy
+        of the document, if any, and ``keep`` is called to cache a newer one. ``form`` converts between state and text.
         """
         if known is None:
             known, is_newest = (yield from self._read(form, key, name, None, until)), True
@@ -224,13 +238,14 @@ class DocumentClient:
                     yield from self._ring(attempts[id].signals, until)
                     return attempts[id].reply
             if attempts and known.version != before.version:
-                # The ids of the last writes are known. If there were more since the attempt, it may be among them.
+                # A document lists the ids of its last `RECENT` writes only. If it was written more often than that
+                # since our attempt, our write may have succeeded although its id is not listed.
                 may_be_done |= not before.writes < known.writes <= before.writes + RECENT
             if self._clock() >= until:
                 why = f"{name} could not be changed in time: the store is slow, or many clients write to it at once"
                 raise unanswered or (OutcomeUnknown if may_be_done else Unavailable)(why)
 
-    # -- queues
+    # The following methods read and change the queues of locks.
 
     def change_queue(
         self,
@@ -242,10 +257,13 @@ class DocumentClient:
         marks: bool = False,
         is_urgent: bool = False,
     ) -> Steps[T]:
-        """Change the queue of a lock in the store, and return the reply."""
-        # `told` returns what the reply tells this client about its claims, of which it wants to hear more. With
-        # `marks`, also note in the document when this machine first saw the leases of other clients. Set `is_urgent` if
-        # other clients wait for the result.
+        """Apply ``operate`` to the queue of the lock ``turnstile``, write the changed queue to the document store, and
+        return the result of ``operate``. ``until`` is the deadline.
+        """
+        # `told` takes the result of `operate` and returns the statuses of this client's lock requests, by id. The
+        # queue is then watched for changes to those requests. With `marks`, the document also records when this
+        # machine first saw each lease, so that later callers can tell when it expires. Set `is_urgent` if other
+        # clients are waiting for this change.
         yield from self._prepare(until)
         key = key_of("queue", self._namespace, turnstile.address)
 
@@ -281,7 +299,10 @@ class DocumentClient:
             if done is not None:
                 break
             if self._clock() >= until:
-                raise Unavailable(f"the store took too long to create the document of {turnstile.address}")
+                raise Unavailable(
+                    f"timed out while creating the document that holds the queue of {turnstile.address} in the "
+                    "document store"
+                )
             known, reads = self._queues.get(key), False
             timed = None if known is None else known.state
             yield from self._read_clock(until, StoreClock(self._clock))
@@ -289,17 +310,22 @@ class DocumentClient:
         if told is not None:
             queue = self._queue(key)
             self.news.add(turnstile, told(reply), queue)
-            if self._queue(key) is not queue:  # another thread has seen a change before `news` knew of these claims
+            if self._queue(key) is not queue:
+                # Another thread has updated the cached queue before `news` began to track this client's entries in
+                # it, so pass that update on.
                 self.news.observe(turnstile, self._queue(key))
         return reply
 
     def _keep_queue(self, key: str, turnstile: Turnstile, known: Known[QueueState]) -> None:
-        """Remember the newest state of a lock's queue, and notify this client of changes."""
+        """Cache the latest known state of a lock's queue, and notify this client's waiters and
+        watchers of any changes in it.
+        """
         before = self._queues.get(key)
-        if before is not None and before.is_newer_than(known):  # another thread has seen that state
+        if before is not None and before.is_newer_than(known):
+            # Another thread has already cached a newer state, so keep that one.
             known = before
         self._queues[key] = known
-        with contextlib.suppress(KeyError):  # another thread may have forgotten it already
+        with contextlib.suppress(KeyError):  # Another thread may have just evicted this key from the cache.
             self._queues.move_to_end(key)
         while len(self._queues) > QUEUES_KEPT:
             self._forget_oldest()
@@ -311,7 +337,7 @@ class DocumentClient:
         self.news.observe(turnstile, queue)
 
     def _forget_oldest(self) -> None:
-        with contextlib.suppress(KeyError):  # another thread may be faster
+        with contextlib.suppress(KeyError):  # another thread may have emptied the cache meanwhile
             self._empty.pop(self._queues.popitem(last=False)[0], None)
 
     def _is_outdated(self, known: Known[QueueState]) -> bool:
@@ -328,8 +354,11 @@ class DocumentClient:
         return any(self._timing.first_seen(entry) != entry.first_seen for entry in entries)
 
     def page(self, after: str, most: int, until: float) -> Steps[tuple[list[Listed], str]]:
-        """Return the next page of queues in the store, and the key after which the following page begins."""
-        # That key is empty after the last page.
+        """Return one page of a listing of all lock queues, and the cursor for the next page.
+
+        ``after`` is the cursor: the key of the last document on the previous page. At most ``most`` documents are read.
+        """
+        # On the last page, the value returned for `after` is the empty string.
         yield from self._prepare(until)
         prefix = f"queue.{space(self._namespace)}."
         keys: Sequence[str] = yield from self._ask(until, "list", prefix, after)
@@ -368,27 +397,34 @@ class DocumentClient:
         self.news.watch(turnstile, self._queue(key_of("queue", self._namespace, turnstile.address)))
 
     def look(self, turnstile: Turnstile, until: float) -> Steps[None]:
-        """Read the queue of a lock, and notify this client of changes."""
+        """Read the queue of the lock ``turnstile`` from the document store, with the deadline ``until``, and notify
+        this client of any changes in it.
+        """
         key = key_of("queue", self._namespace, turnstile.address)
         known = yield from self._read(QUEUE, key, turnstile.address, self._queues.get(key), until)
         self._keep_queue(key, turnstile, known)
 
     def receive(self, turnstile: Turnstile, found: Document) -> None:
-        """Process the new state of a lock's queue that the store has reported."""
+        """Update the cached queue of a lock from the document ``found``, which a watch on the store has delivered."""
         key, now = key_of("queue", self._namespace, turnstile.address), self._clock()
         before = self._queues.get(key)
         state = None if before is None else before.state
         known = from_text(QUEUE, turnstile.address, found.text, found.version, state, self._timing)
-        if before is None or before.version is None or known.writes > before.writes:  # otherwise it is an older state
+        if before is None or before.version is None or known.writes > before.writes:
+            # Update the cached queue only if the document that was received is newer.
             self._keep_queue(key, turnstile, known._replace(asked_at=now, answered_at=now))
 
     def rest_at(self) -> float:
-        """Return the time at which `clear_away` next has a document to delete."""
+        """Return the time at which `clear_away` should next run, to delete the document of a lock that
+        this client has left unused.
+        """
         rest_s = REST_S if isinstance(self._timing, StoreClock) else REST_WITHOUT_CLOCK_S
         return next(iter(list(self._empty.values())), NEVER_S) + rest_s
 
     def clear_away(self, until: float) -> Steps[None]:
-        """Delete the documents of queues that this client has left empty, unless other clients have used them since."""
+        """Clean up the document store: delete the document of one lock queue that this client has left empty, unless
+        another client has used the queue since.
+        """
         try:
             key, _ = self._empty.popitem(last=False)
         except KeyError:
@@ -398,13 +434,14 @@ class DocumentClient:
             return
         if any(one.until > moment.now for one in known.state.tombstones.values()):
             return
-        # The next token comes from the clock, so the last one has to be older than any clock may show.
+        # After the queue's document is deleted, the next fencing token is derived from the current time. To keep tokens
+        # from going backwards, delete it only when every clock is sure to have passed its last token.
         unsure_us = 0.0 if isinstance(self._timing, StoreClock) else REST_WITHOUT_CLOCK_S * 1e6
         if known.state.last_token + unsure_us < min(moment.token_us, moment.now * 1e6 if not unsure_us else NEVER_S):
             yield from self._ask(until, "delete", key, known.version)
             self._queues.pop(key, None)
 
-    # -- waking other clients
+    # The following methods notify other clients, by writing to the document that each of them watches.
 
     def _ring(self, signals: Sequence[tuple[str | None, Signal]], until: float) -> Steps[None]:
         """Wake the clients that wait for notifications. Errors are ignored."""
@@ -414,12 +451,15 @@ class DocumentClient:
             theirs = [one for to, one in signals if to == inbox]
             yield from ring(functools.partial(self._ask, until), self._environment.new_id, inbox, theirs)
 
-    # -- cells
+    # The following methods operate on cells (stored values that only a lock's holder may write).
 
     def change_cell(
         self, name: str, decide: Callable[[CellState | None], Outcome[CellState | None, CellReply]], until: float
     ) -> Steps[CellReply]:
-        """Change a cell (a stored value), and return the reply."""
+        """Update a cell (a value that only a lock's holder may write) by compare-and-swap, and return the reply.
+
+        ``decide`` computes the new state and the reply from the cell's current state. ``until`` is the deadline.
+        """
         yield from self._prepare(until)
         key = key_of("cell", self._namespace, name)
 
@@ -433,7 +473,8 @@ class DocumentClient:
             outcome = decide(state)
             if may_be_done and not outcome.reply.accepted:
                 raise OutcomeUnknown(
-                    f"others have written the cell {name} since, which hides whether this write counted"
+                    f"it is unknown whether the write to the cell {name} took effect, because other clients "
+                    "have written to the cell since"
                 )
             return outcome
 
@@ -459,4 +500,6 @@ class DocumentClient:
             if (yield from self._ask(until, "delete", key, found.version)):
                 return True
             if self._clock() >= until:
-                raise Unavailable(f"the cell {name} is written all the time, so it could not be deleted")
+                raise Unavailable(
+                    f"the cell {name} could not be deleted in time, because other clients kept writing to it"
+                )

@@ -37,16 +37,19 @@ class QueueState(NamedTuple):
 
 
 class CellState(NamedTuple):
-    """A cell (a stored value with entries), as it is stored in a document."""
+    """The contents of the document that stores a cell (a value that only a lock's holder may write): its header
+    and its key-value entries.
+    """
 
     head: CellHead
     entries: Mapping[str, bytes]
 
 
 class Known(NamedTuple, Generic[S]):
-    """The content and the version of a document when this client last read it."""
+    """A client's cached copy of a document: its content and version when the client last read or wrote it."""
 
-    # `writes` counts the writes, and `recent` has the ids of the last ones.
+    # `writes` is the number of times that the document has been written, and `recent` holds
+    # the ids of the latest writes.
 
     state: S | None = None
     version: Any = None
@@ -59,46 +62,65 @@ class Known(NamedTuple, Generic[S]):
     """Whether this client wrote the document."""
 
     def is_newer_than(self, other: Known[S]) -> bool:
-        """Return whether the document had this content later than another one."""
+        """Return whether this cached copy of a document is more recent than ``other``, another
+        copy of the same document.
+        """
         overlaps = self.asked_at <= other.answered_at and other.asked_at <= self.answered_at
         if overlaps and self.version is not None and other.version is not None:
-            return self.writes > other.writes  # otherwise the count may have begun anew, after a deletion
+            # Compare the write counts only if the two requests overlapped in time. Otherwise the document may have been
+            # deleted in between, which resets its count.
+            return self.writes > other.writes
         return self.asked_at > other.asked_at
 
 
 class Format(NamedTuple, Generic[S]):
-    """Converts the content of documents to JSON and back."""
+    """A pair of functions that convert one kind of stored state, such as a lock's queue, to the JSON fields of a
+    document (``dump``) and back (``load``).
+    """
 
-    # `load` also takes the state that the client knew before.
+    # `load` receives the parsed JSON, and also this client's previous copy of the state (None if it has none).
 
     dump: Callable[[S, Timing], dict[str, Any]]
     load: Callable[[dict[str, Any], S | None, Timing], S]
 
 
 def to_text(form: Format[S], name: str, state: S, writes: int, recent: tuple[str, ...], timing: Timing) -> str:
-    """Encode the state of a queue or cell as the text of a document."""
+    """Encode the state of a lock's queue or of a cell (a lock-protected value) as the JSON text of a document.
+
+    ``writes`` counts the writes to the document, and ``recent`` has the ids of the latest ones.
+    """
     fields = {"layout": LAYOUT, "name": name, "writes": writes, "recent": recent[-RECENT:], **form.dump(state, timing)}
     return json.dumps(fields, separators=(",", ":"))
 
 
 def from_text(form: Format[S], name: str, text: str, version: Any, known: S | None, timing: Timing) -> Known[S]:
-    """Decode the text of a document."""
+    """Decode ``text``, the JSON document that stores a lock's queue or a cell (a lock-protected value),
+    and return a copy to cache.
+
+    ``name`` identifies the lock or cell, and ``form`` is the format of its state. ``version`` is the document's version
+    in the store. ``known`` is the state that this client had cached before, or None.
+    """
     try:
         fields = json.loads(text)
         layout = fields["layout"]
     except (ValueError, TypeError, KeyError):
         raise HoldfastError(
-            f"the document of {name} was not written by holdfast: delete it, or use another place"
+            f"the document store has a document for {name} that was not written by holdfast: delete it, or "
+            "configure another location for holdfast's documents"
         ) from None
     if layout != LAYOUT:
-        raise other_layout(f"the document of {name}", layout, LAYOUT)
+        raise other_layout(f"the stored document for the lock or value {name}", layout, LAYOUT)
     if fields["name"] != name:
-        raise HoldfastError(f"the documents of {name} and {fields['name']} have the same key: use another name")
+        raise HoldfastError(
+            f"the names {name} and {fields['name']} map to the same key in the document store: use another name"
+        )
     return Known(form.load(fields, known, timing), version, fields["writes"], tuple(fields["recent"]))
 
 
 def name_in(text: str) -> str:
-    """Return the name of the lock or cell that is stored in a document, or '' for a document of another program."""
+    """Return the ``name`` field of a stored JSON document: the name of the lock or cell (stored value) that it holds.
+    Return '' if holdfast did not write the document.
+    """
     try:
         return str(json.loads(text)["name"])
     except (ValueError, TypeError, KeyError):
@@ -136,7 +158,7 @@ def _dump_entry(entry: QueueEntry, shift_s: float, timing: Timing) -> dict[str, 
         "ends": round(entry.ends_at + shift_s, 6),
         "capacity": entry.capacity,
     }
-    # Most claims need none of these.
+    # The following fields are stored only if they are set, since most queue entries need none of them.
     if claim.payload:
         fields["payload"] = _pack(claim.payload)
     if entry.admitted:

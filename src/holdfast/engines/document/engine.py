@@ -64,7 +64,8 @@ class DocumentEngine:
             token_survives_failover=True,
             token_source="a counter in each document, or the time in µs",
             min_ttl_s=max(0.05, 10 * store.write_every_s),
-            # Base64 makes a value longer, and the document of a cell has its entries as well.
+            # A user's value may take up only 3/8 of the maximum document size. Base64 encoding makes it longer, and the
+            # document also needs room for the key-value entries that are stored with it.
             max_value_bytes=max(0, store.most_bytes - 4096) * 3 // 8,
         )
 
@@ -77,12 +78,14 @@ class DocumentEngine:
     def ping(self) -> Request[None]:
         return _request("ping", lambda client, until: client.ping(until))
 
-    # -- queues
+    # The following methods build the requests that work on the queues of locks.
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
         def body(client: DocumentClient, until: float) -> Steps[ClaimStatus]:
             yield WriteTurn(turnstile.address, is_urgent=False)
-            # A caller that does not wait cannot observe whether the holder is dead. The next one can go on from here.
+            # A lease is seen to expire only by observing it for a while, which a `nowait` caller cannot do.
+            # So for such a caller, `marks` stores when the holder's lease was first seen, and the next
+            # caller counts from that time.
             status = yield from client.change_queue(
                 turnstile,
                 lambda change, _: change.enter(claim, nowait),
@@ -97,7 +100,10 @@ class DocumentEngine:
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:
         def leave(change: QueueChange, may_be_done: bool) -> bool:
             if may_be_done and claim_id not in change.claims:
-                raise OutcomeUnknown(f"{turnstile.address} was released or expired: the reply was lost")
+                raise OutcomeUnknown(
+                    f"the reply to the release of {turnstile.address} was lost, so it is unknown whether the "
+                    "lease was released or expired"
+                )
             return change.leave(claim_id, tombstone)
 
         def body(client: DocumentClient, until: float) -> Steps[bool]:
@@ -122,7 +128,8 @@ class DocumentEngine:
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         def look(change: QueueChange, _: bool) -> Snapshot:
             found = change.look()
-            # If the time is known only roughly, a lease may seem to be a little longer than it is.
+            # The store's clock is known only roughly, so a lease's remaining time may seem to exceed its full length.
+            # Clamp the times to their valid ranges.
             claims = (
                 view._replace(
                     age_s=max(0.0, view.age_s), remaining_s=min(view.remaining_s, change.claims[view.id].claim.ttl_s)
@@ -153,7 +160,7 @@ class DocumentEngine:
 
         return _request("list", body)
 
-    # -- cells
+    # The following methods build requests for cells (values that only a lock's holder may write).
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         def decide(state: CellState | None) -> Outcome[CellState | None, CellReply]:

@@ -13,7 +13,11 @@ from .store import Document
 
 
 def check_store(ask: Ask, new_id: Callable[[], str]) -> Steps[None]:
-    """Raise an error if the store has documents of another release, or if it is new and ignores conditions."""
+    """Check that a document store is safe for locks.
+
+    Raise an error if its documents are in the format of another release of holdfast. On the store's first use, also
+    raise an error if it does not enforce conditional writes (compare and swap).
+    """
     found: Document | None = yield from ask("read", LAYOUT_KEY)
     if found is None:
         if not (yield from _honours_conditions(ask, new_id)):
@@ -21,16 +25,20 @@ def check_store(ask: Ask, new_id: Callable[[], str]) -> Steps[None]:
                 "this store ignores the condition of a write or a deletion (compare and swap), so two clients could "
                 "get the same lock: use another store, or a newer release of it"
             )
-        # Another client may be faster, which does no harm.
+        # Record the version of holdfast's data layout in the store. It does no harm if another client does so first.
         yield from ask("write", LAYOUT_KEY, f'{{"layout":{LAYOUT},"id":"{new_id()}"}}', None)
     elif f'"layout":{LAYOUT},' not in found.text:
         raise other_layout("this store", found.text.partition('"layout":')[2].partition(",")[0] or "?", LAYOUT)
 
 
 def _honours_conditions(ask: Ask, new_id: Callable[[], str]) -> Steps[bool]:
-    """Try writes and deletions with right and wrong versions, and return whether only the right ones succeed."""
-    # A client library may send a request again after a lost reply. Then the second one fails although the first one was
-    # executed. So after each failure, the document is read.
+    """Return whether a document store enforces conditional writes and deletions.
+
+    This tries both on a test document, with current and with outdated versions. Only those with the
+    current version may succeed.
+    """
+    # The store's client library may resend a request whose reply was lost. The repeat then fails its version check,
+    # although the first attempt succeeded. So after each failure, read the document to see what really happened.
     key = f"probe.{new_id()}"
 
     def write(version: Any) -> Steps[Any]:

@@ -13,10 +13,12 @@ LEFT_KEPT = 1024
 
 
 class Following:
-    """The queues of locks whose changes the store reports to this client."""
+    """A client's subscriptions to changes of lock queues, for document stores that can report
+    changes of their documents.
+    """
 
-    # `key_of` returns the key of a queue's document. `receive` is called with each new document of a queue, or with
-    # None if it was deleted.
+    # `key_of` returns the key of the document in which a lock's queue is stored. After each change, `receive` is called
+    # with the queue and its new document. The document is None if it was deleted.
 
     def __init__(
         self,
@@ -32,7 +34,7 @@ class Following:
 
     @property
     def is_possible(self) -> bool:
-        """Whether the store can report changes of its documents."""
+        """Whether the document store can push changes to this client, so that lock queues need not be polled."""
         return self._watch is not None
 
     def follow(self, turnstile: Turnstile) -> None:
@@ -47,7 +49,8 @@ class Following:
         key = self._key_of(turnstile)
         if self._followed.pop(key, None) is None:
             return
-        # If this client returns soon, the watch need not begin anew, and nothing may have been missed meanwhile.
+        # Keep handling change reports for this queue for a while. If the client subscribes to it again soon, the store
+        # may reuse its old watch, and a change ignored in between would be missed.
         self._left[key] = turnstile
         while len(self._left) > LEFT_KEPT:
             self._left.popitem(last=False)
@@ -60,6 +63,6 @@ class Following:
             self._receive(turnstile, document)
 
     def close(self) -> None:
-        """Stop watching the store."""
+        """Close the watch through which the document store reports changes to this client, if there is one."""
         if self._watch is not None:
             self._watch.close()

@@ -13,7 +13,7 @@ from .steps import Call
 
 
 def read_facts(engine: DocumentEngine, timeout_s: float, measure_s: float) -> EngineFacts:
-    """Read a store's settings and clock, and measure how long it takes to read a document."""
+    """Read a document store's settings and clock for `holdfast doctor`, and measure the latency of reads."""
     store = engine.store
 
     def call(method: str, *args: Any) -> Any:

@@ -33,17 +33,20 @@ LEAST_PAUSE_S = 0.001
 
 
 class LinePlace(NamedTuple):
-    """A client's entry in the queue of an exclusive lock."""
+    """The identity of a waiting client's entry in the queue of an exclusive lock: the queue, and the entry's id."""
 
     turnstile: Turnstile
     claim_id: str
 
 
 class Line:
-    """A thread that waits until the client ahead in the queue of a lock has released the lock."""
+    """A background thread that waits, on a database advisory lock, until the client just ahead in a
+    lock's queue leaves the queue.
+    """
 
-    # `connect` opens a connection for advisory locks. `ahead` returns the id of the claim just ahead of another one, or
-    # '' if that one does not wait any more. `look` reads a queue, and tells the client what is new there.
+    # `connect` opens a database connection for advisory locks. `ahead` takes the id of an entry in a lock's queue, and
+    # returns the id of the entry just before it, or '' if the given entry is no longer waiting. `look` reads a lock's
+    # queue again, and notifies the client if it has changed.
 
     def __init__(
         self,
@@ -61,11 +64,15 @@ class Line:
         """Whether the thread has done its part, so that the caller of `leave` may use the connection."""
         self._locks: AdvisoryLocks | None = None
         self._places: ThreadQueue[LinePlace | None] = ThreadQueue()
-        self._left: ThreadQueue[None] = ThreadQueue()  # wakes the thread when the claim has left
+        # Wakes the background thread when this client leaves the lock's queue.
+        self._left: ThreadQueue[None] = ThreadQueue()
         self._thread: threading.Thread | None = None
 
     def join(self, turnstile: Turnstile, claim_id: str) -> bool:
-        """Wait in the background until the client ahead in the queue releases the lock."""
+        """Have the background thread wait until the client ahead of ``claim_id`` in a lock's queue releases the lock.
+
+        Returns at once. The result is False if the thread is already waiting on behalf of another queue entry.
+        """
         with self._mutex:
             if self._place is not None:
                 return self._place.claim_id == claim_id
@@ -111,7 +118,7 @@ class Line:
                 log.debug("the connection for advisory locks broke: %s", error)
                 self._drop_connection()
             except Exception:
-                log.exception("waiting for the client ahead failed")
+                log.exception("unexpected error while waiting for the previous client in a lock's queue")
                 self._drop_connection()
             with self._mutex:
                 self._is_idle = not self._has_left
@@ -133,10 +140,11 @@ class Line:
             self._locks.wait(place.claim_id, ahead, SLICE_S)
             self._look(place.turnstile)
             if monotonic() - began < SLICE_S / 2 and self._ahead(*place) == ahead:
-                # The client ahead holds no name, because it never waited, or not yet. So look from time to time.
+                # The wait returned early, so the client ahead in the queue holds no advisory lock to wait on. That
+                # client either never had to wait, or has not started waiting yet. Fall back to polling.
                 with contextlib.suppress(queue.Empty):
                     self._left.get(min(SLICE_S, LEAST_PAUSE_S + GROWTH * (monotonic() - since)))
 
     def close(self) -> None:
-        """End the thread and close its connection."""
+        """Tell the background thread that waits for locks to close its database connection and exit."""
         self._places.put(None)

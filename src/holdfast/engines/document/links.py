@@ -51,7 +51,10 @@ CLOSE_S = 1.0
 
 
 def call_store(store: DocumentStore, call: Call, timeout_s: float) -> Any:
-    """Call a method of the store. Return its result, or the exception that it raised because of a failure."""
+    """Execute ``call``, a method name with arguments, on a document store.
+
+    Return the result. A `HoldfastError` or `OSError` is not raised, but converted into an exception that is returned.
+    """
     method = functools.partial(getattr(store, call.method), *call.args, timeout_s)
     try:
         if store.is_reentrant or threading.current_thread() is not threading.main_thread():
@@ -80,7 +83,7 @@ class DocumentLink:
 
     def _start(self) -> None:
         self.inbox = os.urandom(6).hex()
-        self._random = random.Random().random  # apart from that of the program, which may have a seed
+        self._random = random.Random().random  # a private generator, since the application may seed the global one
         self._following = Following(
             self._store, lambda turnstile: key_of("queue", self._namespace, turnstile.address), self._receive
         )
@@ -108,8 +111,6 @@ class DocumentLink:
         if self._following.is_possible:
             self.client.news.follower = self._following
 
-    # -- calls
-
     def call(self, request: Request[T], timeout_s: float) -> T:
         if self._closed:
             raise Misuse("this client is closed")
@@ -119,17 +120,22 @@ class DocumentLink:
         return request.parse(reply)
 
     def _clear_away(self, timeout_s: float) -> None:
-        """Delete documents that nobody needs any more."""
+        """If this client has left the queue of a lock empty, delete the document that stored that queue. Errors from
+        the document store are ignored.
+        """
         with contextlib.suppress(HoldfastError):
             self._run(self.client.clear_away, timeout_s)
 
     def _run(self, operation: Callable[[float], Steps[T]], timeout_s: float) -> T:
-        """Run an operation on the store, and return its result."""
+        """Run ``operation``, a generator function that yields calls to the document store and pauses, with a time limit
+        of ``timeout_s`` seconds. Return its result.
+        """
         until = clock.now() + timeout_s
 
         def exchange(step: Step) -> Any:
             left_s = until - clock.now()
-            if isinstance(step, WriteTurn):  # the change itself gets at least half of the time
+            if isinstance(step, WriteTurn):
+                # Wait for other threads for at most half of the remaining time, to leave the rest for the write itself.
                 return turn.enter_context(self._turns.take(step.address, left_s / 2, is_urgent=step.is_urgent))
             if isinstance(step, Pause):
                 return time.sleep(max(0.0, min(step.pause_s, left_s)))
@@ -142,7 +148,9 @@ class DocumentLink:
         until = clock.now() + timeout_s
         replies: list[Any] = [None] * len(requests)
         numbers = iter(range(len(requests)))
-        mutex = threading.Lock()  # held only for one step of the iterator, in which no signal handler runs
+        # This mutex cannot deadlock with a signal handler: it is held only for one `next(numbers)`,
+        # during which no handler runs.
+        mutex = threading.Lock()
 
         def send() -> None:
             while True:
@@ -163,7 +171,7 @@ class DocumentLink:
             helper.join()
         return replies
 
-    # -- notifications
+    # The following methods notify the client when its locks change.
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self.client.news.deliver is not None:
@@ -187,10 +195,14 @@ class DocumentLink:
             self._nudges.put(None)
 
     def _look(self) -> None:
-        """Read the queues of this client's locks regularly, and notify the client of changes."""
+        """Poll the queues of the locks that this client holds or waits for, and notify the client of
+        changes, until it is closed.
+        """
         client = self.client
         while not self._closed and client is self.client:
-            self._sleeps_until = NEVER_S  # so a look that is planned from here on wakes this thread
+            # Other threads compare against `_sleeps_until` to decide whether to wake this thread. Set it to "never"
+            # while the next line computes the real time, so that no wake-up is missed.
+            self._sleeps_until = NEVER_S
             self._sleeps_until = until = min(client.news.next_at(), client.rest_at())
             with contextlib.suppress(queue.Empty):
                 self._nudges.get(None if until == NEVER_S else max(0.0, until - clock.now()))
@@ -200,26 +212,32 @@ class DocumentLink:
                 self._clear_away(LOOK_S)
 
     def _look_at(self, turnstile: Turnstile) -> None:
-        """Read the queue of a lock, and notify the client of changes."""
+        """Read the queue of the lock ``turnstile`` from the document store once, and notify this client of any changes
+        in it. Errors are logged, not raised.
+        """
         try:
             self._run(functools.partial(self.client.look, turnstile), LOOK_S)
         except HoldfastError as error:
-            log.debug("%s could not be read: %s", turnstile.address, error)
+            log.debug("cannot read the queue of %s to check for changes: %s", turnstile.address, error)
         except Exception:
-            log.exception("%s could not be read", turnstile.address)
+            log.exception("the queue of %s could not be read", turnstile.address)
 
     def _receive(self, turnstile: Turnstile, document: Document | None) -> None:
-        """Process the new state of a queue, or read it again if its document was deleted."""
+        """Handle a change notification for the document that stores a lock's queue. If ``document`` is None (it was
+        deleted), read the queue from the store again.
+        """
         if document is None:
             self._look_at(turnstile)
             return
         try:
             self.client.receive(turnstile, document)
         except HoldfastError as error:
-            log.debug("%s could not be read: %s", turnstile.address, error)
+            log.debug("the queue of %s could not be read: %s", turnstile.address, error)
 
     def _hear(self) -> None:
-        """Wait for notifications from other clients."""
+        """Receive the lock notifications that other clients write to the document store for this client. This runs in a
+        loop until the connection is closed.
+        """
         client, key = self.client, bell_of(self.inbox)
         while not self._closed and client is self.client:
             found = call_store(self._store, Call("wait", (key, None)), WAIT_S)
@@ -228,11 +246,9 @@ class DocumentLink:
                     client.news.hear(signal)
                 found = call_store(self._store, Call("delete", (key, found.version)), LOOK_S)
             if isinstance(found, Exception) and not self._closed:
-                log.debug("the store did not wake this client: %s", found)
+                log.debug("cannot receive lock notifications from the document store, will try again: %s", found)
                 time.sleep(0.5 + self._random())
                 self._resync()
-
-    # -- closing
 
     def close(self) -> None:
         until = clock.now() + CLOSE_S
@@ -253,7 +269,7 @@ class DocumentLink:
 class AsyncDocumentLink:
     """One client's connection to a store of documents, shared by the tasks of an event loop."""
 
-    # The calls of the store run in threads, unless it has asyncio methods: see `DocumentStore`.
+    # Calls to the document store run in a thread pool, unless the store has asyncio methods (see `DocumentStore`).
 
     lifeline = None
 
@@ -262,7 +278,9 @@ class AsyncDocumentLink:
         self._store = store
         self._is_async = hasattr(store, "read_async")
         if self._is_async:
-            self._link.client.news.line = None  # it would block the event loop
+            # Some stores wake a waiting client through an advisory lock in the database. Turn that off, because waiting
+            # for such a lock would block the event loop.
+            self._link.client.news.line = None
         self._turns: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         self._at_once = asyncio.Semaphore(AT_ONCE)
         self._threads = ThreadPoolExecutor(AT_ONCE, "holdfast-document")
@@ -299,9 +317,10 @@ class AsyncDocumentLink:
             return request.parse(await run_async(request.body(self._link.client, until), exchange))
 
     async def _take_turn(self, address: str, timeout_s: float, turn: contextlib.ExitStack) -> None:
-        """Wait until no other task changes a queue, and keep others waiting until ``turn`` is closed.
+        """Wait until no other task of this client is changing the lock queue at ``address``. Other tasks then have to
+        wait until the exit stack ``turn`` is closed.
 
-        After ``timeout_s`` seconds, go on without a turn.
+        After ``timeout_s`` seconds, stop waiting and proceed without excluding other tasks.
         """
         lock = self._turns.setdefault(address, asyncio.Lock())
         with contextlib.suppress(TimeoutError):

@@ -22,19 +22,25 @@ def _digest(text: str, size: int) -> str:
 
 
 def space(namespace: str) -> str:
-    """Return the part of a document's key that stands for a namespace."""
+    """Encode ``namespace`` for use as a part of a document's key. The empty namespace becomes "main"."""
     return f"{_readable(namespace)}-{_digest(namespace, 5)}" if namespace else "main"
 
 
 @functools.lru_cache(maxsize=1024)
 def key_of(kind: str, namespace: str, name: str) -> str:
-    """Return the key of the document for a lock or cell, such as ``queue.main.lock-invoice-42.f2d…``."""
+    """Return the key of the document that stores a lock's queue or a cell (a stored value).
+
+    An example is ``queue.main.lock-invoice-42.f2d…``.
+    """
     # `kind` is "queue" or "cell". The last part is a hash of the name, so different names have different keys.
     return f"{kind}.{space(namespace)}.{_readable(name)}.{_digest(name, 15)}"
 
 
 def bell_of(inbox: str) -> str:
-    """Return the key of the document whose changes wake a client."""
+    """Return the key of a client's "bell": the document that other clients write in order to notify it.
+
+    ``inbox`` is the id of the client.
+    """
     return f"bell.{inbox}"
 
 

@@ -38,7 +38,10 @@ HELD_LOOKS_PER_S = 5.0
 
 @dataclass(slots=True)
 class _WatchedClaim:
-    """A lock that this client has or waits for, and the status that it last reported to the client."""
+    """The last status that was reported to the client about a lock that it holds or waits for.
+
+    ``admitted`` says that the client holds the lock, and ``wanted`` that other clients wait for it.
+    """
 
     admitted: bool
     wanted: bool
@@ -72,7 +75,7 @@ MOST_EARLY = 256
 
 
 class QueueFollower(Protocol):
-    """Notifies a client of the changes of queues."""
+    """The interface of objects that watch the queues of locks and notify a client when they change."""
 
     def follow(self, turnstile: Turnstile) -> None:
         """Start to notify this client of the changes of a lock's queue."""
@@ -84,21 +87,29 @@ class QueueFollower(Protocol):
 
 
 class WakingLine(Protocol):
-    """Wakes a client when the one ahead of it leaves the queue of a lock."""
+    """The interface of a helper that wakes a client waiting for a lock as soon as the client directly ahead of
+    it leaves the lock's queue.
+    """
 
     def join(self, turnstile: Turnstile, claim_id: str) -> bool:
-        """Wait in the background until the client ahead in the queue releases the lock."""
+        """Start a background wait that wakes this client when the entry ahead of
+        ``claim_id`` leaves the lock's queue.
+        """
         ...
 
     def leave(self, claim_id: str) -> None:
-        """Wake the next client in the queue after this one has left."""
+        """Wake the next client waiting for a lock, now that the entry ``claim_id`` has left the lock's queue."""
 
 
 class News:
-    """Notifies a client when its locks change, and decides when to read their queues again."""
+    """A poller that generates lock notifications for a document store (such as DynamoDB) that cannot send them itself.
 
-    # `clock` returns seconds, `random` a number from 0 to 1. `woken` says whether the store wakes waiting clients.
-    # `nudge` is called with the time of each look that was planned.
+    It decides when the client re-reads the queues of its locks, and notifies the client of any changes.
+    """
+
+    # `clock` returns the time in seconds, and `random` a number from 0 to 1. `woken` is true if the document store can
+    # wake clients that wait for a lock. Whenever a poll of a lock's queue is scheduled, `nudge` is called with the time
+    # at which that poll is due.
 
     def __init__(
         self, clock: Callable[[], float], random: Callable[[], float], *, woken: bool, nudge: Callable[[float], None]
@@ -115,13 +126,19 @@ class News:
         self._woken = woken
         self._nudge = nudge
         self._queues: dict[str, _Watched] = {}
-        self._address_of: dict[str, str] = {}  # of each claim
-        self._early: OrderedDict[Signal, None] = OrderedDict()  # notifications that came before the reply to `enter`
+        # Maps the id of each of this client's queue entries to the address of its lock.
+        self._address_of: dict[str, str] = {}
+        # This holds notifications about a lock request that arrived before the reply to the request itself.
+        self._early: OrderedDict[Signal, None] = OrderedDict()
 
-    # -- what to look at
+    # The following methods keep track of which lock queues and groups this client has to monitor.
 
     def add(self, turnstile: Turnstile, statuses: Mapping[str, ClaimStatus], queue: ClaimQueue | None) -> None:
-        """Start to notify this client of changes to the locks that it has or waits for."""
+        """Start watching this client's entries in the queue of the lock ``turnstile``, to notify
+        the client when they change.
+
+        ``statuses`` maps the id of each entry to its current status, and ``queue`` is the queue as it was last read.
+        """
         new = {id: status for id, status in statuses.items() if status.token and id not in self._address_of}
         if not new:
             return
@@ -172,7 +189,7 @@ class News:
                 self.follower.unfollow(watched.turnstile)
 
     def is_followed(self, turnstile: Turnstile) -> bool:
-        """Return whether the store reports each change to the queue of a lock."""
+        """Return whether the document store pushes every change of this lock's queue to the client."""
         watched = self._queues.get(turnstile.address)
         return watched is not None and watched.is_followed
 
@@ -183,22 +200,25 @@ class News:
         self.follower.follow(watched.turnstile)
         return True
 
-    # -- when to look
+    # The following methods decide when each queue is polled next.
 
     def next_at(self) -> float:
-        """Return the time at which to read the next queue."""
+        """Return the earliest time at which one of the lock queues that this client polls is due to be read again."""
         return min((watched.look_at for watched in list(self._queues.values())), default=NEVER_S)
 
     def due(self) -> list[Turnstile]:
-        """Return the queues that have to be read now."""
+        """Return the locks whose queues are due to be polled from the document store now."""
         now = self._clock()
         found = [watched for watched in list(self._queues.values()) if watched.look_at <= now]
         for watched in found:
-            watched.look_at = now + WAITING_S  # in case the look fails
+            # Schedule the next poll now, so that the queue is read again even if this poll fails.
+            watched.look_at = now + WAITING_S
         return [watched.turnstile for watched in found if not self._follow(watched)]
 
     def _plan(self, watched: _Watched, queue: ClaimQueue | None) -> None:
-        """Choose when to read the queue of a lock again."""
+        """Schedule the next poll of a watched lock, based on this client's position in ``queue``, the
+        lock's latest known queue.
+        """
         now, pauses, watched.queue = self._clock(), [NEVER_S], queue
         if watched.members is not None:
             pauses.append(WATCHED_S)
@@ -233,10 +253,12 @@ class News:
             return 5 * WAITING_S
         return min(max(GROWTH * (now - watched.moved_at), watched.pace_s * ahead / 2), WAITING_S * (1 + ahead))
 
-    # -- what to tell
+    # The following methods decide which notifications to deliver to the client.
 
     def observe(self, turnstile: Turnstile, queue: ClaimQueue | None) -> None:
-        """Compare the queue of a lock with its last known state, and notify this client of changes."""
+        """Compare ``queue``, the freshly read queue of the lock or group ``turnstile``, with its last known state.
+        Notify this client of relevant changes, for example that it was granted the lock.
+        """
         watched = self._queues.get(turnstile.address)
         if watched is None:
             return

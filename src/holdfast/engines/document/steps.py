@@ -9,7 +9,7 @@ T = TypeVar("T")
 
 
 class Call(NamedTuple):
-    """A call to the store that keeps the locks."""
+    """A description of one call to a document store: the name of the method, and its arguments."""
 
     method: str
     args: tuple[Any, ...]
@@ -22,7 +22,12 @@ class Pause(NamedTuple):
 
 
 class WriteTurn(NamedTuple):
-    """A hint to wait until no other operation of this client changes a queue. The turn ends with the operation."""
+    """A step that an operation yields before it changes a lock's queue, so that one client's operations do
+    not compete with each other.
+
+    It asks the caller to wait until no other operation of this client is changing that queue, and then to keep the
+    others waiting until this operation ends. It is only a hint.
+    """
 
     address: str
     is_urgent: bool

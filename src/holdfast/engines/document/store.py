@@ -39,25 +39,27 @@ class Throttled(Unavailable):
 
 
 class DocumentWatch(ABC):
-    """Reports the changes of documents in the store to a client.
+    """A subscription through which a document store reports changes of its documents to a client.
 
-    The methods do not wait, and any thread may call them.
+    The methods do not block, and any thread may call them.
     """
 
     @abstractmethod
     def follow(self, key: str) -> None:
-        """Start to report the changes of a document, beginning with its present state.
+        """Start reporting changes of the document ``key``, beginning with its current content.
 
-        After a broken connection, report the present state again. Older states may come as well.
+        After a reconnect, an implementation must report the current content again. It may report outdated content, too.
         """
 
     @abstractmethod
     def unfollow(self, key: str) -> None:
-        """Stop reporting the changes of a document. Some reports may still arrive."""
+        """Stop reporting changes to the document ``key``. Changes that are already on their
+        way may still be reported.
+        """
 
     @abstractmethod
     def close(self) -> None:
-        """Stop all reports."""
+        """Close the watch, so that no more changes to documents are reported."""
 
 
 class AdvisoryLocks(ABC):
@@ -120,9 +122,9 @@ class DocumentStore(ABC):
 
     @property
     def identity(self) -> str:
-        """A text that identifies the stored data, without passwords.
+        """A string that identifies where the documents are stored, such as a server address and a table name.
 
-        All clients of the same data have the same text.
+        It contains no passwords, and is the same for all clients that use the same documents.
         """
         return f"{self.name}:{id(self):x}"
 
@@ -135,10 +137,12 @@ class DocumentStore(ABC):
 
     @abstractmethod
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
-        """Write the text of a document if its stored version is still ``version``, and return the new version.
+        """Store ``text`` as the document ``key`` if its current version is still ``version``,
+        and return the new version.
 
-        Return None if it has another version by now, and store nothing. With ``version=None``, the document must not
-        exist yet, and is created. Every text is different from all earlier ones, so a hash of it can be the version.
+        If the version has changed, store nothing and return None. With ``version=None``, create the
+        document, but only if it does not exist yet. holdfast never writes the same text twice, so a hash of
+        the text can serve as the version.
         """
 
     @abstractmethod
@@ -153,19 +157,20 @@ class DocumentStore(ABC):
         """
 
     def time(self, timeout_s: float) -> float | None:
-        """Return the store's own clock in seconds since 1970, or None if it has none.
+        """Return the current time on the store's own clock, in seconds since 1970, or None if the store has no clock.
 
-        Optional. With it, the lock of a dead client is free as soon as its lease is over. Without it, other clients
-        have to observe the lock for the length of a lease first. The clock must be the same for all clients.
+        Implementing this method is optional. With it, the lock of a dead client is free as soon as its lease
+        expires. Without it, another client first has to see the lease go unrenewed for its full length. The clock
+        must be the same for all clients.
         """
         return None
 
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch | None:
         """Return a new object that watches documents for changes, or None if the store cannot report changes.
 
-        Optional, in place of `wait`. The watch calls ``report`` with the key and the new state of a document, or with
-        None if it was deleted. It does so in a thread of its own. Clients then hardly read documents any more, and
-        notice soon that a holder is dead.
+        Implementing this method is optional, and an alternative to implementing `wait`. From its own thread, the watch
+        calls ``report`` with a document's key and its new state, which is None if it was deleted. With a watch, clients
+        hardly need to poll, and quickly notice that a lock's holder has died.
         """
         return None
 
@@ -173,25 +178,27 @@ class DocumentStore(ABC):
     """Whether `wait` works. Otherwise holdfast reads a document again from time to time."""
 
     def wait(self, key: str, version: Any, timeout_s: float) -> Document | None:
-        """Wait until a document has another version than ``version``, and return its new state.
+        """Wait until the version of the document ``key`` differs from ``version``, and return the document.
 
-        Optional. ``version=None`` waits until the document exists. After ``timeout_s`` seconds, return the present
-        state, which is None if there is no document.
+        Subclasses need not implement this method. ``version=None`` waits until the document exists. After ``timeout_s``
+        seconds, return the document as it is, or None if it does not exist.
         """
         raise NotImplementedError
 
     def advisory_locks(self, timeout_s: float) -> AdvisoryLocks | None:
         """Return a new database connection for advisory locks, or None if the store has no such locks.
 
-        Optional, in place of `wait`. SQL databases have them, for example GET_LOCK. A client that waits for a lock of
-        holdfast holds its own name there, and waits for the name of the client ahead.
+        Implementing this is optional, and an alternative to implementing `wait`. SQL databases have advisory locks, for
+        example MySQL's GET_LOCK. holdfast uses them to wake waiting clients: each one holds an advisory lock under its
+        own name, and blocks on that of the client ahead of it in the queue.
         """
         return None
 
     def settings(self, timeout_s: float) -> Mapping[str, str]:
-        """Return the settings of the store that matter for locks, by the store's own names.
+        """Return the database's configuration settings that matter for locks, under the names that the database uses.
 
-        Optional. `holdfast doctor` shows them, and judges those that ``doctor/document.py`` knows.
+        Implementing this method is optional. `holdfast doctor` prints the settings, and checks those for which
+        ``doctor/document.py`` has a rule.
         """
         return {}
 

@@ -28,23 +28,33 @@ MACHINES = 4
 
 
 class Timing(Protocol):
-    """Converts between the times that are stored in documents and the clock of this client, in seconds."""
+    """An interface for converting between the timestamps in stored documents and this client's clock, to decide when
+    leases expire. Times are in seconds.
+    """
 
     @property
     def is_stale(self) -> bool:
-        """Whether the store's clock has to be read again."""
+        """Whether this client needs to read the storage server's clock again to keep its own estimate of
+        the server's time current.
+        """
         ...
 
     def moment(self) -> QueueTime:
-        """Return the present time, by which leases expire."""
+        """Return the current time, for deciding which leases have expired and when new ones start."""
         ...
 
     def shift_s(self) -> float:
-        """Return the difference between the clock of the stored times and this client's clock, in seconds."""
+        """Return how many seconds to add to a time on this client's clock to convert it to a
+        timestamp as stored in documents.
+        """
         ...
 
     def lease_end(self, fields: Mapping[str, Any], known: QueueEntry | None) -> float:
-        """Return the time at which a lease ends."""
+        """Return the time at which the lease of an entry in a lock's queue expires.
+
+        ``fields`` is the entry as it is stored in the queue's document. ``known`` is the same entry as this
+        client last saw it, or None.
+        """
         ...
 
     def tombstone_end(self, stored: float, known: Tombstone | None) -> float:
@@ -55,10 +65,12 @@ class Timing(Protocol):
 
 
 class StoreClock:
-    """The clock of a store, estimated from its last reading."""
+    """An estimate of the current time on a document store's clock, extrapolated from the last
+    time that the clock was read.
+    """
 
-    # The store read its clock at some time between the request and the reply. So its time is known to lie between two
-    # limits, which part slowly until the next reading.
+    # The store read its clock at some point between our request and its reply, so we know only a lower and an upper
+    # bound for its time. The bounds drift apart slowly until the next reading.
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -70,7 +82,9 @@ class StoreClock:
         return self._clock() - self._read_at >= REFRESH_S
 
     def set(self, told: float, sent: float) -> None:
-        """Record a reading of the store's clock."""
+        """Record that the store reported the time ``told``, in reply to a request that was sent
+        at the local time ``sent``.
+        """
         self._read_at = self._clock()
         self._earliest, self._latest = told - self._read_at, told - sent
 
@@ -94,11 +108,13 @@ class StoreClock:
 
 
 class ObservedTime:
-    """The clock of this machine, for stores without a clock of their own."""
+    """A way of timing leases by this machine's clock, for document stores that have no clock. A lease counts as expired
+    once it has been seen unrenewed for its full length.
+    """
 
-    # `machine` is an id of the machine since its last start. Its processes share a clock, so each of them can go on
-    # with the observation of another one. So even commands that run for a moment, one after another, notice that the
-    # holder of a lock is dead.
+    # The argument `machine` identifies this machine and its current boot. Processes with the same value share a clock,
+    # so one of them can rely on the time at which another first saw a lease. This lets a series of short-lived commands
+    # notice that a lock's holder is dead, even if none of them runs for a whole lease.
 
     is_stale = False
 
@@ -133,7 +149,8 @@ def machine_id() -> str:
     """Return an id of this machine that changes when the machine restarts."""
     if sys.platform == "linux":
         try:
-            # A container with a time namespace of its own has another clock.
+            # Include the time namespace in the id, because a container with a time namespace of its
+            # own has a different clock.
             return f"{boot_id()[:18]}{os.readlink('/proc/self/ns/time').removeprefix('time:')}"
         except (OSError, HoldfastError):
             pass

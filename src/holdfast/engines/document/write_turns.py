@@ -22,7 +22,7 @@ CHECK_S = 0.1
 
 
 class _Turn:
-    """The right to change one queue, which one thread has at a time."""
+    """An in-process mutex that lets only one thread at a time update the stored queue of a distributed lock."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -33,16 +33,20 @@ class _Turn:
 
 
 class WriteTurns:
-    """The turns of one client's threads, for each queue that they are changing."""
+    """A set of in-process mutexes, one for each lock's queue, that make a client's threads take
+    turns at writing to that queue.
+    """
 
     def __init__(self) -> None:
         self._turns: weakref.WeakValueDictionary[str, _Turn] = weakref.WeakValueDictionary()
 
     @contextlib.contextmanager
     def take(self, address: str, timeout_s: float, *, is_urgent: bool) -> Generator[None]:
-        """Wait until no other thread changes a queue, and keep others waiting until the block ends.
+        """Give the calling thread its turn to modify the lock queue ``address``: this client's other threads wait
+        until the ``with`` block ends.
 
-        Urgent changes go first. Raises `Unavailable` after ``timeout_s`` seconds.
+        Threads that pass ``is_urgent=True`` go first. Raises `Unavailable` if the turn does not come
+        within ``timeout_s`` seconds.
         """
         turn, until = self._turns.setdefault(address, _Turn()), monotonic() + timeout_s
         with contextlib.ExitStack() as stack:
@@ -57,12 +61,20 @@ class WriteTurns:
 
 
 def _acquire(lock: threading.Lock, turn: _Turn, address: str, until: float) -> bool:
-    """Acquire one of the locks of a turn. Return False if it is of no use to wait for it."""
-    if turn.thread == threading.get_ident():  # a signal handler has interrupted this thread's own turn
+    """Acquire the mutex ``lock``, in order to get this thread's turn at writing to the lock queue at ``address``.
+
+    Return False if waiting is pointless, because the thread that has the turn is stuck or is this very thread. Raises
+    `Unavailable` at the deadline ``until``.
+    """
+    if turn.thread == threading.get_ident():
+        # This thread already holds the mutex and is now in a signal handler, so waiting would deadlock.
         return False
     while not lock.acquire(timeout=max(0.0, min(CHECK_S, until - monotonic()))):
         if monotonic() - turn.since > STUCK_S:
             return False
         if monotonic() >= until:
-            raise Unavailable(f"more threads of this client change {address} at once than the store can serve")
+            raise Unavailable(
+                f"timed out waiting to update {address}: more threads of this client change it at once than the "
+                "store can serve"
+            )
     return True

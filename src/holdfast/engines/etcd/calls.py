@@ -197,7 +197,7 @@ class AsyncEtcdCalls:
             await self._connection.lost
 
     def abandon(self) -> None:
-        """Drop the connection that a forked child process inherited. The parent process can still use it."""
+        """In a forked child process, drop the connection inherited from the parent. The parent can still use it."""
         if self._connection is not None:
             self._connection.abandon()
 

@@ -34,8 +34,8 @@ ENTRIES_AT_ONCE = 2000
 class CellHeader(NamedTuple):
     """The stored state of a cell (a value in etcd): who may write it, its version, and the last write."""
 
-    # `applied` has a digit for each change in the last write: 1 if it had an effect, and 0 if not. `revision` is the
-    # etcd revision at which this state was stored, or 0 if the cell does not exist yet.
+    # `applied` has one digit for each keyed entry that the last write tried to set or delete: 1 if that had an effect,
+    # and 0 if not. `revision` is the etcd revision at which this state was stored, or 0 if the cell does not exist yet.
 
     fence: Fence
     version: int
@@ -44,12 +44,16 @@ class CellHeader(NamedTuple):
     revision: int
 
     def pack(self) -> bytes:
-        """Return this state as JSON, as it is stored in etcd."""
+        """Serialize this header of a cell (who may write its value, its version, and the last write) to the
+        JSON that is stored in etcd.
+        """
         return json.dumps([LAYOUT, *self.fence, self.version, self.op_id, self.applied]).encode()
 
     @property
     def reply(self) -> CellReply:
-        """The reply to the last write. It is sent again if a client repeats this write."""
+        """The reply to the most recent write of this stored value. It is rebuilt from the stored state, so that a
+        client that retries the write gets the same reply again.
+        """
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)
 
@@ -63,10 +67,11 @@ class CellOperations:
         self.state = state
 
     def open(self, cell: str, fence: Fence) -> Operation[CellReply]:
-        """Let this client write a cell (a stored value) from now on, and return the value.
+        """Make the caller the only permitted writer of a cell (a stored value), and return a
+        reply with the current value.
 
-        Create the cell if it is missing. Writes with an older ``fence`` (the permission to write) are refused
-        afterwards.
+        The cell is created if it is missing. ``fence`` identifies the caller's lease by its fencing token; from now on,
+        writes with an older fence are refused.
         """
         base = self._base(cell)
         for _ in range(TRIES):
@@ -95,9 +100,11 @@ class CellOperations:
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Operation[CellReply]:
-        """Write to a cell (a stored value), unless another client has changed it or may write it now.
+        """Write to a cell (a value that only a lock's holder may write), if its ``fence`` and
+        ``version`` still match the caller's.
 
-        A request that is repeated with the same ``op_id`` is executed only once.
+        They no longer match if another client has since written the cell or opened it for writing. A request that is
+        repeated with the same ``op_id`` is executed only once.
         """
         base = self._base(cell)
         paths = {change.key: _entry(base, change.key) for change in changes}
@@ -160,8 +167,8 @@ def _change_entries(
     changes: Sequence[Change], paths: dict[str, bytes], existing: dict[str, bool]
 ) -> tuple[list[bytes], str]:
     """Return the etcd operations that change the entries of a cell (a stored value)."""
-    # The second result has a digit for each change: 1 if the change has an effect, else 0. `paths` has the etcd key of
-    # each entry. `existing` has the entries that exist, and is updated.
+    # Also return a string with one digit per change: 1 if the change has an effect, else 0. `paths` maps each entry's
+    # key to its etcd key. `existing` says which entries exist, and is updated in place.
     final: dict[str, bytes | None] = {}
     applied = ""
     for change in changes:
@@ -194,7 +201,10 @@ def _read(operations: list[bytes]) -> Operation[tuple[list[RangeResponse], int]]
 
 
 def _read_rest(base: bytes, last: KeyValue, revision: int) -> Operation[list[KeyValue]]:
-    """Read the remaining entries of a cell (a stored value)."""
+    """Read from etcd, page by page, the entries of a cell (a stored value with entries) that follow the entry ``last``.
+
+    ``base`` is the prefix of the cell's keys, and ``revision`` is the etcd revision at which to read.
+    """
     found: list[KeyValue] = []
     end = after(base + b"e/")
     while True:
@@ -207,7 +217,12 @@ def _read_rest(base: bytes, last: KeyValue, revision: int) -> Operation[list[Key
 
 
 def _write(base: bytes, header: CellHeader, operations: list[bytes]) -> Operation[bool]:
-    """Write to a cell (a stored value). Return False if another client has changed it since it was read."""
+    """Write to a cell (a lock-protected value) in one etcd transaction, which runs ``operations`` and stores
+    ``header``, the cell's new metadata.
+
+    ``base`` is the prefix of the cell's etcd keys. Return False if another client has changed
+    the cell since it was read.
+    """
     key = base + b"f"
     unchanged = changed_at(KeyRange(key), header.revision)
     (reply,) = yield [txn([unchanged], [put(key, header.pack()), *_grouped(operations)])]
@@ -236,6 +251,6 @@ def check_size(value: bytes | None, changes: Sequence[Change], max_bytes: int) -
     size = len(value or b"") + sum(len(change.value or b"") + 4 * len(change.key) + 150 for change in changes)
     if size > max_bytes or len(changes) > MAX_CHANGES:
         raise Misuse(
-            f"one put on etcd can have {max_bytes:,} bytes and {MAX_CHANGES:,} entries, this one has {size:,} bytes "
-            f"and {len(changes):,} entries: write them in several puts"
+            f"one put on etcd is limited to {max_bytes:,} bytes and {MAX_CHANGES:,} entries, but this one has "
+            f"{size:,} bytes and {len(changes):,} entries: write them in several puts"
         )

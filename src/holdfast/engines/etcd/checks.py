@@ -41,20 +41,24 @@ class KeyCondition(NamedTuple):
 
     @property
     def operation(self) -> bytes:
-        """Return the etcd operation that reads the key, to check the condition."""
+        """Return the etcd read operation whose result shows whether this condition on a key holds."""
         return get(KeyRange(self.key), keys_only=not self.value)
 
     def is_met(self, kvs: Sequence[KeyValue]) -> bool:
-        """Return whether the etcd key meets the condition."""
+        """Return whether the key in ``kvs``, the result of an etcd read, exists with the expected
+        value or creation revision.
+        """
         return bool(kvs) and (kvs[0].value == self.value if self.value else kvs[0].created == self.created)
 
 
 def admission_conditions(
     own: OwnClaim, queued: QueuedClaim, queue: ClaimQueue, blocker: bytes, is_last_blocker: bool
 ) -> list[KeyCondition]:
-    """Return the conditions on etcd keys that are met if this client has the lock."""
-    # The list is empty if the whole queue has to be read instead. `is_last_blocker` says that the client waits for
-    # nobody else.
+    """Return etcd transaction conditions that prove that this client has been granted the lock, for use after the queue
+    entry ``blocker`` ahead of it has been deleted.
+    """
+    # This function returns an empty list if no simple condition proves it; the caller must then read the whole queue.
+    # `is_last_blocker` is True if `blocker` is the only queue entry that this client waits for.
     predecessor = queue.predecessor(queued)
     exists = KeyCondition(own.key, own.token)
     if is_last_blocker:
@@ -66,16 +70,19 @@ def admission_conditions(
 
 def waiting_conditions(own: OwnClaim, blockers: Sequence[QueuedClaim]) -> list[KeyCondition]:
     """Return the conditions on etcd keys that are met if this client still waits for the lock."""
-    # There are none if too many would be needed.
+    # Return an empty list if there would be more conditions than the limit `MAX_READS` allows.
     conditions = [KeyCondition(own.key, own.token), *(KeyCondition(one.key, one.token) for one in blockers)]
     return conditions if len(conditions) <= MAX_READS else []
 
 
 class ClaimCheck(NamedTuple):
-    """The etcd keys to read to find out whether a client has a lock, waits for it, or has lost its place."""
+    """A description of the etcd reads that show whether one lock request of this client holds the lock, still waits, or
+    has dropped out of the queue.
+    """
 
-    # The `operations` read the keys of the `conditions`. If all conditions are met, the client's status is `state`.
-    # Without conditions, the operations read the whole queue.
+    # `own` is this client's entry in the lock's queue, and `state` is the state that it is expected to be in.
+    # `operations` are the etcd reads to run. If their results meet all `conditions`, that state is confirmed. If there
+    # are no conditions, `operations` read the lock's whole queue instead.
 
     own: OwnClaim
     conditions: Sequence[KeyCondition]
@@ -85,7 +92,7 @@ class ClaimCheck(NamedTuple):
 
 def check_for(own: OwnClaim, whole_queue: bool) -> ClaimCheck:
     """Return the etcd keys to read to find out whether this client has a lock or still waits for it."""
-    # With `whole_queue`, all entries of the queue are read, even if a few would be enough.
+    # If `whole_queue` is true, the lock's queue is listed even when checking a few keys would be enough.
     admitted_if, own.admitted_if = own.admitted_if, ()
     is_holder = own.keys.base in own.watches
     conditions = () if whole_queue or is_holder else admitted_if or own.waits_if
@@ -98,9 +105,10 @@ def check_for(own: OwnClaim, whole_queue: bool) -> ClaimCheck:
 
 
 class ClaimChecks:
-    """Finds out in the background whether this client still has its locks, or waits for them."""
+    """A background checker that asks etcd whether this client's lock requests are granted, still waiting, or gone."""
 
-    # `on_result` is called with each entry and its state, or with the whole queue if that had to be read.
+    # `on_result` is called after each check. It gets this client's queue entry, and either the state of that entry or,
+    # if the check had to read it, the lock's whole queue.
 
     def __init__(
         self,
@@ -114,13 +122,16 @@ class ClaimChecks:
         self._loop = loop
         self._on_result = on_result
         self._due: list[OwnClaim] = []
-        self._pending: set[OwnClaim] = set()  # claims that wait for a check or are being checked
-        self._repeat: set[OwnClaim] = set()  # claims that changed during their check, and are checked again
+        # These lock requests are waiting for a check of their status in etcd, or are being checked now.
+        self._pending: set[OwnClaim] = set()
+        self._repeat: set[OwnClaim] = set()  # lock requests that changed while being checked, and need another check
         self._tasks: set[asyncio.Task[None]] = set()
         self._limit = asyncio.Semaphore(MAX_REQUESTS)
 
     def check(self, own: OwnClaim) -> None:
-        """Find out in the background whether this client has a lock."""
+        """Schedule a background check of whether ``own``, this client's entry in a lock's queue
+        on etcd, now holds the lock.
+        """
         if own in self._pending:
             self._repeat.add(own)
         elif self._state.has(own):
@@ -137,7 +148,9 @@ class ClaimChecks:
             task.add_done_callback(self._tasks.discard)
 
     async def _check(self, claims: list[OwnClaim]) -> None:
-        """Read from etcd whether this client has these locks."""
+        """Ask etcd whether each of these lock requests is granted, still waiting or gone, and
+        retry until all are known.
+        """
         pause_s, inconclusive = 0.02, set[OwnClaim]()
         while claims := list(self._remaining(claims)):
             batch = next(_batches(claims))
@@ -172,8 +185,12 @@ class ClaimChecks:
             try:
                 self._on_result(check.own, queue_of(responses, check.own.keys, reply))
             except HoldfastError as error:
-                # The error is only logged here, because the next renewal raises it.
-                log.debug("the queue of %s cannot be read: %s", check.own.keys.turnstile.address, error)
+                # Logging is enough here, because the next renewal of the lease raises the same error.
+                log.debug(
+                    "cannot read the queue of %s from etcd to check this client's place in it: %s",
+                    check.own.keys.turnstile.address,
+                    error,
+                )
         elif not all(condition.is_met(found.kvs) for condition, found in zip(check.conditions, responses, strict=True)):
             return False
         else:

@@ -117,7 +117,7 @@ class EtcdConnection:
 class SharedEtcdConnection(asyncio.Protocol):
     """A connection to one etcd server, shared by all tasks of an event loop."""
 
-    # `lost` is a future that ends when the connection is lost.
+    # The future `lost` completes when the connection is lost.
 
     def __init__(self, members: ClusterMembers) -> None:
         self.members, self.member = members, members.current
@@ -137,7 +137,7 @@ class SharedEtcdConnection(asyncio.Protocol):
     def pongs(self) -> int:
         return self._connection.pongs
 
-    # -- called by asyncio
+    # The following methods are the callbacks of `asyncio.Protocol`.
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
@@ -164,8 +164,6 @@ class SharedEtcdConnection(asyncio.Protocol):
             self.transport.write(bytes(connection.out))
         connection.out.clear()
         connection.urgent = False
-
-    # -- requests
 
     async def exchange(self, requests: Sequence[EtcdRequest], timeout_s: float) -> list[Any]:
         """Send several requests at once. Return a reply or an exception for each of them."""
@@ -233,7 +231,7 @@ class SharedEtcdConnection(asyncio.Protocol):
             self.transport.abort()
 
     def abandon(self) -> None:
-        """Drop the connection that a forked child process inherited. The parent process can still use it."""
+        """In a forked child process, drop the connection inherited from the parent. The parent can still use it."""
         if self.transport is not None and not self.transport.is_closing():
             sock = self.transport.get_extra_info("socket")
             null = os.open(os.devnull, os.O_RDWR)

@@ -52,7 +52,9 @@ class EtcdEngine:
             token_source="the revision that created the claim's key: the cluster's count of changes",
             min_ttl_s=MIN_TTL_S,
             max_value_bytes=MAX_VALUE_BYTES,
-            renewed_by_any=False,  # only the client that made a claim can renew its etcd lease
+            # Each lock is tied to an etcd lease that only its own client can renew, so renewal cannot be
+            # delegated to another process.
+            renewed_by_any=False,
         )
 
     def blocking_link(self) -> BlockingLink:
@@ -61,7 +63,8 @@ class EtcdEngine:
     def async_link(self) -> AsyncLink:
         return AsyncEtcdLink(self.target, self._space)
 
-    # -- requests, whose body is a function from a link to the operation
+    # The following methods build requests to etcd. Each request wraps a function that takes `link`, the client's etcd
+    # connections, and returns the operation to run on them.
 
     def ping(self) -> Request[None]:
         return _request("ping", lambda link: _ping())

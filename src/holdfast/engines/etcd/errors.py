@@ -42,7 +42,9 @@ class PermissionDenied(Misuse):
 
 
 def reply_of(request: EtcdRequest, call: Http2Call, failure: Exception | None, target: EtcdTarget, member: str) -> Any:
-    """Return the parsed reply to an etcd request, or an exception if the request failed."""
+    """Return the outcome of ``call``, the gRPC call that sent ``request`` to etcd: the parsed reply, or an exception
+    (not raised) if the request failed.
+    """
     # `failure` is the error that ended the connection, if any. `member` is the server's address for error messages.
     where = f"etcd at {member}"
     if isinstance(failure, NotHttp2):

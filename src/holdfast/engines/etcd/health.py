@@ -118,7 +118,7 @@ _STATUS = EtcdRequest(b"/etcdserverpb.Maintenance/Status", (b"",), first_message
 _MEMBERS = EtcdRequest(b"/etcdserverpb.Cluster/MemberList", (b"",), first_message(_parse_members), True)
 
 
-# -- metrics, over HTTP/1.1 on the port for clients
+# The following code reads the metrics of an etcd server, which it serves over HTTP/1.1 on its client port.
 
 
 def _metrics(target: EtcdTarget, member: int, timeout_s: float) -> tuple[dict[str, str], ClockOffset | None]:
@@ -139,7 +139,7 @@ def _metrics(target: EtcdTarget, member: int, timeout_s: float) -> tuple[dict[st
     finally:
         connection.close()
     if reply.status != 200:
-        raise ValueError(f"/metrics answers {reply.status} {reply.reason}")
+        raise ValueError(f"etcd answered GET /metrics with the HTTP status {reply.status} {reply.reason}")
     clock: ClockOffset | None = None
     with contextlib.suppress(TypeError, ValueError):
         date = email.utils.parsedate_to_datetime(reply.headers["Date"]).timestamp()

@@ -46,8 +46,7 @@ def header_fields(block: bytes) -> list[tuple[bytes, bytes]]:
             if 8 <= index <= 14:
                 found.append((b":status", _STATUS[index - 8]))
         elif first & 0xE0 == 0x20:
-            # The server may change the size of the header table. This decoder has no such table, so it skips the
-            # number.
+            # This is an HPACK dynamic table size update. This decoder keeps no dynamic table, so it skips the new size.
             _, at = _decode_size(block, at, 5)
         else:
             index, at = _decode_size(block, at, 6 if first & 0x40 else 4)

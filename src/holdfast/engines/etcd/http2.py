@@ -71,7 +71,7 @@ class Http2Connection:
         self._block: tuple[int, int, bytes] | None = None
         self._greeted = False  # whether the server's first frame was valid HTTP/2
 
-    # -- sending
+    # The following methods encode outgoing frames and append them to the send buffer.
 
     def _frame(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
         size = len(payload)
@@ -86,7 +86,8 @@ class Http2Connection:
         head = self._heads.get((path, login))
         if head is None:
             fields = [(b":path", path), (b"content-type", b"application/grpc"), (b"te", b"trailers")]
-            fields.append((b"hasleader", b"true"))  # a member without a leader then refuses the call instead of waiting
+            # With this header, an etcd server that has no cluster leader refuses the call instead of waiting for one.
+            fields.append((b"hasleader", b"true"))
             if login:
                 fields.append((b"token", login))
             head = self._scheme_and_host + b"".join(literal(*field) for field in fields)
@@ -108,7 +109,7 @@ class Http2Connection:
         self._frame(_HEADERS, _END_HEADERS, call.id, head)
 
     def _open_queued(self) -> None:
-        """Start calls from the queue, as many as the server allows."""
+        """Start as many queued gRPC calls as the server's limit on concurrent streams allows."""
         while self._queued and len(self.calls) < self._max_calls:
             call, head = self._queued.popleft()
             self._open(call, head)
@@ -144,7 +145,7 @@ class Http2Connection:
             self._queued = deque(queued for queued in self._queued if queued[0] is not call)
 
     def end_calls(self) -> None:
-        """End all calls, because the connection was lost."""
+        """End all active and queued gRPC calls after this HTTP/2 connection has been lost."""
         calls = [*self.calls.values(), *(call for call, _ in self._queued)]
         self.calls.clear()
         self._queued.clear()
@@ -155,20 +156,20 @@ class Http2Connection:
         """Send a ping, to find out whether the connection still works."""
         self._frame(_PING, 0, 0, b"holdfast")
 
-    # -- receiving
+    # The following methods process the frames that arrive from the server.
 
     def receive(self, piece: bytes) -> None:
         """Process received data. Raises `NotHttp2` if the server does not use HTTP/2."""
         data = self._data + piece if self._data else piece
         at, end = 0, len(data)
         if not self._greeted and data[:1] > b"\0":
-            raise NotHttp2(f"its first bytes are {data[:40]!r}")
+            raise NotHttp2(f"the server's reply is not HTTP/2: its first bytes are {data[:40]!r}")
         while end - at >= 9:
             high, low, kind, flags, stream = _UNPACK_HEAD(data, at)
             size = high << 8 | low
             if not self._greeted:
                 if kind != _SETTINGS or size > _FRAME_BYTES:
-                    raise NotHttp2(f"its first bytes are {data[:40]!r}")
+                    raise NotHttp2(f"the server's reply is not HTTP/2: its first bytes are {data[:40]!r}")
                 self._greeted = True
             stop = at + 9 + size
             if stop > end:
@@ -253,8 +254,10 @@ class Http2Connection:
         call.end()
 
     def _on_window(self, stream: int, size: int) -> None:
-        """Record how many more bytes the server accepts."""
-        # If `stream` is 0, they are for all calls together.
+        """Handle a WINDOW_UPDATE frame: enlarge the flow-control window by ``size`` bytes,
+        and send any waiting data.
+        """
+        # In an HTTP/2 WINDOW_UPDATE frame, stream 0 stands for the whole connection, which all calls share.
         if not stream:
             self._window += size
             for call in list(self.calls.values()):
@@ -265,7 +268,7 @@ class Http2Connection:
 
     def _on_settings(self, payload: bytes) -> None:
         if not self._has_settings:
-            # Without a limit in the server's first settings, any number of calls may run at the same time.
+            # Unless the server's first SETTINGS frame sets a limit, HTTP/2 allows any number of concurrent calls.
             self._has_settings, self._max_calls = True, _MAX_STREAM
         for at in range(0, len(payload) - 5, 6):
             name, value = struct.unpack_from(">HI", payload, at)

@@ -36,8 +36,10 @@ class EtcdLinkBase:
         self._start()
 
     def _start(self) -> None:
-        """Reset everything to the state of a new client."""
-        # A forked child process needs this, too.
+        """Initialize the per-client state for etcd, discarding any locks, leases and
+        watches that were tracked before.
+        """
+        # This is also called in a forked child process, which starts as a new client.
         self.inbox = secrets.token_hex(8)
         self.state = LinkState(self._space)
         self.turnstiles = TurnstileOperations(self.state)
@@ -76,7 +78,7 @@ class EtcdLink(EtcdLinkBase):
             results += operations.results
         return results
 
-    # -- signals
+    # The following methods subscribe this client to notifications about locks.
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self.watcher is not None:
@@ -99,7 +101,7 @@ class EtcdLink(EtcdLinkBase):
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         if self.watcher is None or self._loop is None:
-            raise Misuse("watch() needs listen() first")
+            raise Misuse("watch() needs listen() to be called first, to start receiving notifications")
         started = asyncio.run_coroutine_threadsafe(self.watcher.watch(turnstile, timeout_s), self._loop)
         try:
             started.result(timeout_s + 1)
@@ -110,8 +112,6 @@ class EtcdLink(EtcdLinkBase):
     def unwatch(self, turnstile: Turnstile) -> None:
         if self.watcher is not None:
             self.watcher.unwatch(turnstile)
-
-    # -- closing
 
     def close(self) -> None:
         self._closed = True
@@ -161,7 +161,7 @@ class AsyncEtcdLink(EtcdLinkBase):
             results += operations.results
         return results
 
-    # -- signals
+    # The following methods handle notifications about changes to locks.
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._closed:
@@ -174,14 +174,12 @@ class AsyncEtcdLink(EtcdLinkBase):
 
     async def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         if self.watcher is None:
-            raise Misuse("watch() needs listen() first")
+            raise Misuse("watch() needs listen() first: this client is not receiving notifications yet")
         await self.watcher.watch(turnstile, timeout_s)
 
     async def unwatch(self, turnstile: Turnstile) -> None:
         if self.watcher is not None:
             self.watcher.unwatch(turnstile)
-
-    # -- closing
 
     async def close(self) -> None:
         self._closed = True

@@ -21,7 +21,9 @@ LEASES_AT_ONCE = 100
 
 
 def look(state: LinkState, turnstile: Turnstile) -> Operation[Snapshot]:
-    """Return the clients in the queue of a lock, with their remaining times."""
+    """Read the queue of the lock ``turnstile`` from etcd, and return a snapshot of its holders and waiters with the
+    time left on each one's lease.
+    """
     keys = state.keys_of(turnstile)
     (reply,) = yield [txn([], [get(keys.claims)], reads=True)]
     queue = queue_of(checked(reply).responses, keys, reply)
@@ -44,7 +46,10 @@ def _view(claim: QueuedClaim, admitted: bool, lease_remaining_s: int) -> ClaimVi
 
 
 def list_turnstiles(state: LinkState, prefix: str) -> Operation[Sequence[Turnstile]]:
-    """Return all queues in use whose address starts with ``prefix``, sorted by address."""
+    """Return all lock queues in etcd that have entries and whose address (kind:name) starts with ``prefix``.
+
+    The result is sorted by address.
+    """
     base = b"%bt/" % state.space
     start, end = base, after(base)
     found: dict[str, Turnstile] = {}
@@ -66,7 +71,9 @@ def list_turnstiles(state: LinkState, prefix: str) -> Operation[Sequence[Turnsti
 
 
 def list_page(state: LinkState, prefix: str, start: str) -> Operation[Page]:
-    """Return one page of the queues whose address or name starts with ``prefix``."""
+    """Return one page of the locks, semaphores, elections and groups in etcd whose address (``kind:name``) or
+    name starts with ``prefix``.
+    """
     # `start` is '' for the first page, and the `next` attribute of the previous page for each other page.
     base = b"%bt/" % state.space
     operation = get(KeyRange(base + start.encode(), after(base)), keys_only=True, limit=PAGE)

@@ -20,8 +20,8 @@ log = get_logger("holdfast.etcd")
 class ClusterMembers:
     """The servers of an etcd cluster, in the order of the URL."""
 
-    # One of them is in use. All requests go to the member `current` until it fails. `on_switch` is called when another
-    # member takes its place. `login` is the token of the last login.
+    # All requests go to one server, the one at index `current`, until it fails. `on_switch` is called when another
+    # server takes its place. `login` is the authentication token from the last login.
 
     def __init__(self, target: EtcdTarget) -> None:
         self.target = target
@@ -39,7 +39,9 @@ class ClusterMembers:
             self.on_switch()
 
     def handshake(self, member: int) -> EtcdRequest | None:
-        """Return the next request to send on a new connection, to log in and to check the server's version."""
+        """Return the next request needed to set up a connection to the etcd server with the index ``member``: a login,
+        then a version check. Return None if neither is needed.
+        """
         # The first request logs in, if the URL has a user. The second request reads the server's version.
         if self.target.user and not self.login:
             return authenticate(self.target.user, self.target.password)
@@ -59,7 +61,9 @@ class ClusterMembers:
         self._supported.add(member)
 
     def connect_error(self, member: int, error: Exception) -> HoldfastError:
-        """Return the exception for a failed attempt to connect to a member."""
+        """Return the exception to raise when connecting to the etcd server with the index
+        ``member`` failed with ``error``.
+        """
         name = self.names[member]
         if isinstance(error, ssl.SSLCertVerificationError):
             why = reason(error.verify_message)
@@ -85,11 +89,17 @@ class MemberAttempts:
         self._errors: list[HoldfastError] = []
 
     def share_s(self, now: float) -> float:
-        """Return how many seconds an attempt to connect to one etcd server may take."""
+        """Return the timeout in seconds for connecting to one etcd server: an equal share of the remaining time for
+        each attempt that is left.
+        """
         return max(0.05, (self.until - now) / max(1, self._left))
 
     def failed(self, member: int, error: HoldfastError, now: float) -> None:
-        """Record that an etcd server has failed. Raise an exception if there is no other server or no time left."""
+        """Record that a request to the etcd server with the index ``member`` failed with ``error``.
+
+        Return normally if the caller should try another server. Raise an exception if none is left, or
+        if the deadline has passed.
+        """
         self._members.failed(member, error)
         self._left -= 1
         self._errors.append(error)
@@ -100,15 +110,18 @@ class MemberAttempts:
             raise (Unsupported if unsupported else Unavailable)("; ".join(dict.fromkeys(map(str, self._errors))))
 
     def should_retry(self, member: int, login: bytes, replies: list[Any], now: float) -> bool:
-        """Return whether to send requests again, after a new login or to another etcd server."""
-        # `member` and `login` were used for the last attempt. Raises an exception if all members of the cluster have
-        # been tried.
+        """Return whether the requests that got ``replies`` should be retried, either after logging in again
+        or on another etcd server.
+        """
+        # `member` is the index of the etcd server, and `login` the authentication token, that the last attempt used.
+        # Raises an exception once all servers of the cluster have been tried.
         errors = [reply for reply in replies if isinstance(reply, HoldfastError)]
         if not errors:
             return False
         if any(isinstance(error, LoginExpired) for error in errors):
             if self._members.login == login:
-                # If the login has changed, another thread or task has already logged in again.
+                # Discard the expired auth token only if it is still the current one. Otherwise another thread or task
+                # has already logged in again.
                 self._members.login = b""
             self._logins -= 1
             return self._logins > 0 and all(isinstance(reply, LoginExpired) for reply in replies)

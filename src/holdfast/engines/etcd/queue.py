@@ -88,11 +88,16 @@ class TurnstileKeys:
         )  # fmt: skip
 
     def tombstone(self, claim_id: str) -> KeyRange:
-        """Return the etcd key that records that a client has left the queue."""
+        """Return the etcd key of a tombstone: a note that the entry ``claim_id`` has been
+        removed from this lock's queue.
+        """
         return KeyRange(b"%bx/%b" % (self.base, quoted(claim_id)))
 
     def take_slot(self, taken: Collection[int] = ()) -> int:
-        """Return an unused number for the etcd key of a new entry in the queue of a lock."""
+        """Reserve and return an unused slot number, which makes the etcd key of a new entry in a lock's queue unique.
+
+        Numbers in ``taken`` are avoided.
+        """
         while self._free:
             with contextlib.suppress(IndexError):  # another thread has taken the last free number
                 if (slot := self._free.pop()) not in taken:
@@ -105,8 +110,10 @@ class TurnstileKeys:
         return slot
 
     def free_slot(self, slot: int, reusable: bool = True) -> None:
-        """Give back the number in the key of a queue entry, so that it can be used again."""
-        # `reusable` is False if another client has taken the number.
+        """Mark ``slot``, the number that made the etcd key of a queue entry unique, as
+        free for use by a later entry.
+        """
+        # `reusable` is False if another client now uses the number `slot`, so that this client must not use it again.
         self._used.discard(slot)
         if reusable and len(self._free) < MAX_FREE_SLOTS:
             self._free.append(slot)
@@ -136,13 +143,14 @@ class QueuedClaim(NamedTuple):
 
 @lru_cache(maxsize=1 << 14)
 def parse_key(key: bytes, start: int) -> tuple[int, int, int, float, bool]:
-    """Parse the etcd key of an entry in the queue of a lock."""
-    # Return the entry's number, weight, capacity and ttl, and whether clients are notified when the queue changes.
-    # `start` is the length of the prefix that all keys of the queue share.
+    """Return the fields that are encoded in the etcd key of an entry in a lock's queue."""
+    # The fields are the entry's number, the permits that it asks for (weight), the lock's total permits (capacity), the
+    # ttl in seconds, and whether changes to the queue are announced to clients. `start` is the length of the prefix
+    # that all keys of the queue share.
     capacity, _, rest = key[start:].decode().partition("/")
     fields = rest.split("!")
     if len(fields) != 5 or fields[4] != str(LAYOUT):
-        raise other_layout(f"a key {key!r}", fields[-1], LAYOUT)
+        raise other_layout(f"the lock queue entry with the etcd key {key!r}", fields[-1], LAYOUT)
     slot, weight, ttl_s, announces, _ = fields
     return int(slot), int(weight), int(capacity), float(ttl_s), announces == "a"
 
@@ -179,8 +187,8 @@ class ClaimQueue:
         return self.claims[-1 if turnstile.resizable else 0].capacity if self.claims else 0
 
     def at(self, key: bytes, token: int = 0) -> QueuedClaim | None:
-        """Return the queue entry with this etcd key, or None."""
-        # If `token` is given, the entry must have the same token.
+        """Return the entry of this lock's queue that is stored under the etcd key ``key``, or None if there is none."""
+        # If `token` is not 0, the entry is returned only if that is its fencing token.
         position = self._positions.get(key)
         if position is None or token not in (0, self.claims[position].token):
             return None
@@ -188,7 +196,8 @@ class ClaimQueue:
 
     def find(self, claim_id: str) -> QueuedClaim | None:
         """Return the queue entry with this id, or None."""
-        # This only works if the values were read from etcd, too.
+        # The id is stored in the value of the entry's etcd key, so nothing is found if the
+        # queue was read with keys only.
         return next((claim for claim in self.claims if claim.value and claim.details()["id"] == claim_id), None)
 
     @property
@@ -211,35 +220,46 @@ class ClaimQueue:
         return self.admitted < len(self.claims) or self.is_marked(claim)
 
     def is_marked(self, claim: QueuedClaim) -> bool:
-        """Return whether another client tried to get this client's lock without waiting."""
+        """Return whether the lock holder ``claim`` has been marked as wanted, which happens when another client tries
+        to get the lock without waiting and is refused.
+        """
         return claim.token <= self._marked
 
     def blockers(self, claim: QueuedClaim) -> list[QueuedClaim]:
-        """Return the clients that keep this client from the lock."""
-        # One of them has to leave the queue first.
+        """Return the earlier entries in the lock's queue that prevent the entry ``claim``
+        from being granted the lock.
+        """
+        # The client cannot get the lock until at least one of the returned clients has left the queue.
         position = self._positions[claim.key]
         weights = (self.claims[other].weight for other in range(position - 1, -1, -1))
         steps = rule.blockers(weights, claim.weight, claim.capacity)
         if not steps and self.admitted < position and not self.partial:
-            # An earlier client waits with a smaller capacity, and later clients must not overtake it.
+            # There are enough free permits for this request, but it must not overtake an earlier one. That one is still
+            # waiting because it specified a smaller capacity for the semaphore.
             first = self.claims[self.admitted]
             return [first, *self.blockers(first)]
         return [self.claims[position - 1 - step] for step in steps]
 
     def fits_without(self, claim: QueuedClaim, blocker: QueuedClaim) -> bool:
-        """Return whether a client gets the lock as soon as the client ``blocker`` has released it."""
+        """Return whether the queue entry ``claim`` gets the lock as soon as the entry ``blocker``
+        has left the lock's queue.
+        """
         position = self._positions[claim.key]
         others = (one for one in itertools.islice(self.claims, position + 1) if one is not blocker)
         return not self.partial and rule.admitted((one.weight, one.capacity) for one in others) == position
 
     def predecessor(self, claim: QueuedClaim) -> QueuedClaim | None:
-        """Return the client ahead in the queue, if its departure alone frees the lock for this client."""
+        """Return the queue entry directly ahead of ``claim`` if that entry's leaving is enough to grant ``claim`` the
+        lock. Otherwise return None.
+        """
         position = self._positions[claim.key]
         ahead = self.claims[position - 1] if position else claim
         return ahead if position and claim.weight <= ahead.weight and claim.capacity >= ahead.capacity else None
 
     def check_in_s(self, claim: QueuedClaim) -> float:
-        """Return the number of seconds after which to check whether the clients ahead in the queue are dead."""
+        """Return how many seconds the waiting lock request ``claim`` should let pass before it checks whether the
+        clients ahead of it in the queue have died.
+        """
         position = self._positions[claim.key]
         first = 0 if position <= self.admitted else position - 1
         return min(ahead.ttl_s for ahead in self.claims[first:position])

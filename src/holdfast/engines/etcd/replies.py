@@ -86,7 +86,7 @@ class DeleteResponse(NamedTuple):
 
 
 class TxnResponse(NamedTuple):
-    """The result of a transaction."""
+    """etcd's reply to a transaction."""
 
     # `succeeded` says whether its conditions were met. `responses` has the result of each operation, which is None for
     # a `put`.
@@ -116,7 +116,7 @@ def _range_response(message: bytes) -> RangeResponse:
 
 
 def txn_response(message: bytes) -> TxnResponse:
-    """Decode the reply to a transaction."""
+    """Decode etcd's reply to a transaction from its protobuf encoding."""
     succeeded, header = False, ResponseHeader()
     responses: list[Any] = []
     for field, value in fields(message):
@@ -175,7 +175,7 @@ class WatchResponse(NamedTuple):
 
 
 def watch_response(message: bytes) -> WatchResponse:
-    """Decode a message about a watch."""
+    """Decode etcd's protobuf message ``WatchResponse``, which reports changed keys or the status of a watch."""
     events: list[WatchEvent] = []
     found: dict[int, Any] = {}
     for field, value in fields(message):

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from .replies import LeaseResponse, fields, lease_response, txn_response
 
-# -- protocol buffers
+# The following functions encode values in the wire format of protocol buffers.
 
 
 def varint(value: int) -> bytes:
@@ -37,9 +37,6 @@ def data(field: int, value: bytes) -> bytes:
     return varint(field << 3 | 2) + varint(size) + value
 
 
-# -- ranges of keys
-
-
 class KeyRange(NamedTuple):
     """A single etcd key, or all keys from ``key`` to ``end``, which is not included."""
 
@@ -57,10 +54,11 @@ def under(prefix: bytes) -> KeyRange:
     return KeyRange(prefix, after(prefix))
 
 
-# -- comparisons: conditions of a transaction
+# The following constants and functions encode comparisons, which are the conditions of an etcd transaction.
 
 _EQUAL, _LESS = 0, 2
-# Each pair has etcd's number for the compared property, and the number of the field with the expected value.
+# Each pair describes one target of etcd's Compare message: the target's enum value, and the number of the protobuf
+# field for the expected value.
 _CREATE, _MOD, _LEASE = (1, 5), (2, 6), (4, 8)
 
 
@@ -75,7 +73,7 @@ def absent(keys: KeyRange) -> bytes:
 
 
 def created_before(keys: KeyRange, revision: int) -> bytes:
-    """Return the condition that all keys in this range were created before ``revision``."""
+    """Encode a condition for an etcd transaction: all keys in the range ``keys`` were created before ``revision``."""
     return _compare(keys, _LESS, _CREATE, revision)
 
 
@@ -90,11 +88,11 @@ def changed_at(keys: KeyRange, revision: int) -> bytes:
 
 
 def on_lease(keys: KeyRange, lease: int) -> bytes:
-    """Return the condition that a key is attached to this etcd lease."""
+    """Encode a condition for an etcd transaction: the keys in ``keys`` are attached to the etcd lease ``lease``."""
     return _compare(keys, _EQUAL, _LEASE, lease)
 
 
-# -- operations: steps of a transaction
+# The following functions encode the operations that an etcd transaction can contain.
 
 
 def get(
@@ -107,7 +105,8 @@ def get(
     created_until: int = 0,
 ) -> bytes:
     """Return the etcd operation that reads a range of keys."""
-    # `revision` reads an earlier state. `created_until` leaves out keys that were created after this revision.
+    # If `revision` is given, the keys are read as they were at that etcd revision. If `created_until` is given, keys
+    # that were created after the revision `created_until` are left out.
     parts = [data(1, keys.key)]
     if keys.end:
         parts.append(data(2, keys.end))
@@ -152,7 +151,7 @@ def nested(operations: Sequence[bytes]) -> bytes:
     return data(4, _txn([], operations, []))
 
 
-# -- requests
+# The code below builds complete gRPC requests to etcd.
 
 
 class EtcdRequest(NamedTuple):
@@ -167,7 +166,7 @@ class EtcdRequest(NamedTuple):
 
 
 def first_message(parse: Callable[[bytes], Any]) -> Callable[[list[bytes]], Any]:
-    """Return a function that calls ``parse`` with the first message of a reply."""
+    """Return a parser for a gRPC reply (a list of messages) that applies ``parse`` to the first message."""
     return lambda messages: parse(messages[0])
 
 
@@ -220,7 +219,7 @@ VERSION = EtcdRequest(
 """The request for the version of a member; its reply is text such as 3.5.9."""
 
 
-# -- watches
+# The following definitions encode the requests that watch etcd keys for changes.
 
 WATCH = b"/etcdserverpb.Watch/Watch"
 """The path of the call that all watches of a connection share."""

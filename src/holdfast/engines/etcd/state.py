@@ -39,7 +39,8 @@ MAX_KEYS = 4096
 
 DELETED_AT_ONCE = 60
 
-# `_current` has the etcd lease for tombstones under this key. All its other keys are lengths in seconds.
+# `LinkState._current` holds one etcd lease for each TTL in seconds. Under this impossible TTL it holds the lease for
+# tombstones, the keys that record that a client has left a lock's queue.
 _TOMBSTONES = -1.0
 
 if sys.platform == "linux":
@@ -61,19 +62,22 @@ class EtcdLease:
         self.id = id
         self.length_s = length_s
         self.end = sent + length_s  # the lease lasts at least until this time
-        self.term = term  # the term of the etcd leader that granted or extended the lease
+        self.term = term  # This is the Raft term of the etcd leader that granted or last extended the lease.
         self.claims: dict[tuple[str, str], OwnClaim] = {}
-        self._check_at = 0.0  # none of the claims on this etcd lease expires before this time
+        self._check_at = 0.0  # This is the earliest time for the next scan of `claims` for expired locks.
 
     def is_fresh(self, ttl_s: float) -> bool:
         """Return whether the etcd lease lasts long enough for a new lock of ``ttl_s`` seconds."""
         return self.end - now() >= max(ttl_s, 0.9 * self.length_s)
 
     def overdue(self) -> list[OwnClaim]:
-        """Return expired locks that are attached to this etcd lease."""
+        """Return this client's lock entries that have outlived their own TTL but are still
+        attached to this etcd lease.
+        """
         at = now()
         if at < self._check_at:
-            # Searching all claims at each call would take too long if there are many locks.
+            # Scan for expired locks only from time to time, because a scan at every call would
+            # be too slow with many locks.
             return []
         claims = list(self.claims.values())
         next_end = min((claim.end for claim in claims if claim.end >= at), default=math.inf)
@@ -95,24 +99,29 @@ class OwnClaim:
         self.key = queued.key
         self.slot = queued.slot
         self.token = queued.token
-        self.changed = queued.changed  # the etcd revision at which the claim was last attached to a lease
+        # The etcd revision at which this queue entry's key was last attached to an etcd lease.
+        self.changed = queued.changed
         self.lease = lease
         self.end = 0.0
-        self.leaving = False  # a request to delete the claim was sent
-        self.waited = False  # whether the claim had to wait, so that other claims may wait behind it
+        self.leaving = False  # whether a request to delete this entry from the lock's queue was sent
+        # This is true if the lock was not granted at once, in which case other clients may be queued behind this one.
+        self.waited = False
         self.admitted = False
         self.wanted = False
-        self.list_at = 0.0  # when a renewal must read the whole queue again
-        self.seen = 0  # the last etcd revision at which the claim was seen waiting
-        # While etcd confirms these conditions, the client still waits for the lock.
+        # From this time on, renewing the lease also reads the lock's whole queue, in case the watch
+        # on it has failed silently.
+        self.list_at = 0.0
+        self.seen = 0  # the latest etcd revision at which this client was known to be waiting for the lock
+        # These are etcd transaction conditions. As long as they are true, this client is still waiting for the lock.
         self.waits_if: Sequence[Any] = ()
-        # If etcd confirms these conditions after the client ahead has left, this client has the lock.
+        # These are etcd transaction conditions. If they hold after the client ahead in the queue has
+        # left, this client has the lock.
         self.admitted_if: Sequence[Any] = ()
         self.watches: dict[bytes, Any] = {}
 
     def renew(self, at: float) -> None:
-        """Record that this client's lease on the lock was renewed."""
-        # `at` is the time of the request.
+        """Record that this lock request was renewed at the time ``at``, which moves its expiry forward."""
+        # `at` is the time at which the renewal was requested.
         self.end = at + self.lease.length_s
 
 
@@ -120,17 +129,20 @@ class LinkState:
     """The locks that one client has or waits for, and the client's etcd leases."""
 
     def __init__(self, space: bytes) -> None:
-        # These attributes need no lock, because each change is a single atomic step in CPython.
+        # Threads can share these attributes without a mutex, because each change is a single atomic step in CPython.
         self.space = space
-        # Maps the address of a queue and the id of a claim to the claim.
+        # Maps (lock address, claim id) to the claim, which is this client's entry in that lock's queue.
         self.claims: dict[tuple[str, str], OwnClaim] = {}
-        # Key numbers of claims that may exist in etcd: the request to create the claim got no reply.
+        # Tracks the queue entries that may exist in etcd because the request to create them got no reply. Each value is
+        # the slot number used in the entry's etcd key.
         self.unanswered: dict[tuple[str, str], int] = {}
         self.leases: dict[int, EtcdLease] = {}
-        self._current: dict[float, EtcdLease] = {}  # maps a length of leases to the etcd lease for new claims
+        # TTL in seconds -> the etcd lease to attach new locks with that TTL to.
+        self._current: dict[float, EtcdLease] = {}
         self._keys: dict[Turnstile, TurnstileKeys] = {}
         self.stop_watching: Callable[[OwnClaim], None] = lambda claim: None
-        self.on_gone: Callable[[OwnClaim], None] = lambda claim: None  # called when a claim ended without a release
+        # Called when a queue entry disappears without being released.
+        self.on_gone: Callable[[OwnClaim], None] = lambda claim: None
 
     def keys_of(self, turnstile: Turnstile) -> TurnstileKeys:
         keys = self._keys.get(turnstile)
@@ -140,14 +152,16 @@ class LinkState:
             keys = self._keys[turnstile] = TurnstileKeys(self.space, turnstile)
         return keys
 
-    # -- claims
+    # The following methods keep track of this client's claims (its entries in the queues of locks).
 
     def own_claim(self, turnstile: Turnstile, claim_id: str) -> OwnClaim | None:
         return self.claims.get((turnstile.address, claim_id))
 
     def add(self, keys: TurnstileKeys, id: str, queued: QueuedClaim, lease: EtcdLease, sent: float) -> OwnClaim:
-        """Remember that this client is in a queue."""
-        # `sent` is the time at which it asked to join.
+        """Record that this client has joined a lock's queue in etcd, with an entry attached to the etcd
+        ``lease``. Return the new record.
+        """
+        # `sent` is the time at which this client sent its request to join the queue.
         own = OwnClaim(keys, id, queued, lease)
         own.renew(sent)
         name = keys.turnstile.address, id
@@ -156,7 +170,7 @@ class LinkState:
         return own
 
     def remove(self, own: OwnClaim) -> None:
-        """Forget this client's entry in a queue, and stop the watches for this entry."""
+        """Stop tracking ``own``, an entry of this client in a lock's queue, and cancel the etcd watches for it."""
         name = own.keys.turnstile.address, own.id
         own.lease.claims.pop(name, None)
         if self.claims.get(name) is own:
@@ -165,7 +179,7 @@ class LinkState:
         self.stop_watching(own)
 
     def has(self, own: OwnClaim) -> bool:
-        """Return whether this client still has or waits for a lock."""
+        """Return whether ``own`` is still one of the lock requests, granted or waiting, that this client tracks."""
         return self.claims.get((own.keys.turnstile.address, own.id)) is own
 
     def forget_unanswered(self, keys: TurnstileKeys, claim_id: str) -> None:
@@ -173,12 +187,13 @@ class LinkState:
         if slot is not None:
             keys.free_slot(slot)
 
-    # -- etcd leases
+    # The following methods manage the etcd leases that keep this client's locks alive.
 
     def lease(self, ttl_s: float) -> Operation[EtcdLease]:
-        """Return an etcd lease for new locks that last ``ttl_s`` seconds.
+        """Return an etcd lease with at least ``ttl_s`` seconds left, to which a new lock can be attached.
 
-        An etcd lease is created or renewed if too little time is left.
+        Locks with the same ``ttl_s`` share one etcd lease, which is extended or replaced if
+        it has too little time left.
         """
         lease = self._current.get(ttl_s)
         if lease is not None and lease.end - now() >= ttl_s:
@@ -208,7 +223,11 @@ class LinkState:
         return EtcdLease(granted.id, granted.ttl_s, sent, granted.header.term)
 
     def extend(self, leases: Sequence[EtcdLease]) -> Operation[None]:
-        """Release the expired locks of these etcd leases, and then renew the leases."""
+        """Renew the given etcd leases with one keep-alive request.
+
+        Several locks may share an etcd lease. The keys of those that have already expired are deleted first, so that
+        the renewal does not keep them alive.
+        """
         yield from self._delete_overdue(leases)
         sent = now()
         (reply,) = yield [keepalive([lease.id for lease in leases])]
@@ -250,7 +269,8 @@ class LinkState:
 
 
 def _delete(own: OwnClaim) -> EtcdRequest:
-    """Return the request that releases an expired lock."""
-    # It has no effect if another client has taken the lock over.
+    """Return the etcd transaction that deletes this client's entry in a lock's queue after the entry has expired."""
+    # The transaction deletes the key only if it still has this client's etcd lease and token, so it has no effect if
+    # another client has taken over the lock.
     key = KeyRange(own.key)
     return txn([on_lease(key, own.lease.id), created_at(key, own.token)], [delete(key)])

@@ -71,12 +71,14 @@ class EtcdTarget:
 
     @property
     def where(self) -> str:
-        """The addresses of all members, for error messages."""
+        """The addresses of all servers of the etcd cluster, as one string for error messages."""
         return ",".join(map(address_of, self.hosts))
 
     @property
     def identity(self) -> str:
-        """A text that identifies the etcd cluster. All clients of the same cluster have the same text."""
+        """A string that identifies the etcd cluster by its addresses. It is the same for all clients
+        that list the same servers.
+        """
         # A loopback address leads to another server on each machine, so the machine's name is added.
         local = any(host in ("localhost", "127.0.0.1", "::1") for host, _ in self.hosts)
         return f"etcd:{platform.node() + ':' if local else ''}{','.join(sorted(map(address_of, self.hosts)))}"
@@ -99,7 +101,10 @@ def target_at(url: str) -> EtcdTarget:
     rest, _, query = rest.partition("?")
     if "@" in query:
         # The URL was split inside the password, so the error must not show any part as a host.
-        raise Misuse(f"{scheme}:// has an @ after its hosts: write it as %40, and in a password / ? @ as %2F %3F %40")
+        raise Misuse(
+            f"this {scheme}:// URL has an @ after its hosts: write it as %40; in a password, write / as %2F, "
+            "? as %3F and @ as %40"
+        )
     login, at, rest = rest.rpartition("@")
     hosts, _, path = rest.partition("/")
     options = parse_options(query, may_be_empty=False)
@@ -109,9 +114,11 @@ def target_at(url: str) -> EtcdTarget:
         raise Misuse(f"{scheme}:// takes no path after its hosts: use namespace= to separate applications")
     user, colon, password = login.partition(":")
     if at and not (user and colon):
-        raise Misuse(f"{scheme}:// takes user:password before the @; in a password write / ? @ as %2F %3F %40")
+        raise Misuse(
+            f"{scheme}:// takes user:password before the @; in a password, write the characters / ? @ as %2F %3F %40"
+        )
     if scheme == "etcd" and options:
-        raise Misuse(f"{', '.join(sorted(options))} needs TLS: use etcds://")
+        raise Misuse(f"the URL option {', '.join(sorted(options))} needs TLS: use etcds:// instead of etcd://")
     tls = _tls(options) if scheme == "etcds" else None
     return EtcdTarget(_hosts(hosts, scheme), unquote(user), unquote(password), tls)
 
@@ -137,5 +144,5 @@ def _tls(options: dict[str, str]) -> TlsSettings:
     if verify not in ("yes", "no"):
         raise Misuse(f"verify must be yes or no, not {verify!r}")
     if "cert" not in options and options.keys() & {"key", "key_password"}:
-        raise Misuse("key and key_password need the certificate that they belong to: add cert=")
+        raise Misuse("the URL options key= and key_password= need the certificate that they belong to: add cert=")
     return TlsSettings(options)

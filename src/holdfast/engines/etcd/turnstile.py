@@ -35,17 +35,16 @@ class TurnstileOperations:
         self.state = state
         self.watcher: ClaimWatcher | None = None
 
-    # -- enter
-
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Operation[ClaimStatus]:
-        """Join the queue of a lock. Return whether this client is admitted or has to wait."""
+        """Join the queue of a lock. Return a status that says whether this client now holds the lock or has to wait."""
         state, keys = self.state, self.state.keys_of(turnstile)
         own, name = state.own_claim(turnstile, claim.id), (turnstile.address, claim.id)
-        # An earlier request to join the queue got no reply, and may still be executed.
+        # `resent` is true if an earlier request to join the queue got no reply. etcd may still execute that request.
         resent = name in state.unanswered
         slot = own.slot if own else state.unanswered.get(name, -1)
         taken: set[int] = set()
-        seen = 0  # the etcd revision at which the queue was last known to have room for this client
+        # This is the etcd revision at which this client last read the lock's queue and found the lock available.
+        seen = 0
         for _ in range(TRIES):
             sent = now()
             lease = yield from state.lease(claim.ttl_s)
@@ -69,7 +68,9 @@ class TurnstileOperations:
                 continue
             del state.unanswered[name]
             keys.free_slot(slot, reusable=queued is None)
-            if resent and not tombstone.kvs:  # the earlier request may still arrive, and must then be refused
+            if resent and not tombstone.kvs:
+                # An earlier, unanswered request to join the queue may still reach etcd. Store a
+                # tombstone so that it is refused.
                 yield from self._add_tombstone(keys, claim.id, existed=False)
             if tombstone.kvs:
                 return ClaimStatus(State.TOMBSTONED)
@@ -100,12 +101,14 @@ class TurnstileOperations:
         assert queued is not None
         own = state.add(keys, claim.id, queued, lease, sent)
         if reply.term != lease.term:
-            # etcd has a new leader, which has to renew this etcd lease as well.
+            # The Raft term has changed, so etcd has a new leader. Renew the etcd lease again, so that the
+            # new leader confirms it too.
             yield from state.extend([lease])
             if not state.has(own):
                 return None
         if queue.partial and not queue.blockers(queued):
-            # The newest entries leave room for this client, but older entries were not read yet.
+            # Only the newest entries of the queue were read, and none of them blocks this client. Older entries
+            # might, so read the whole queue.
             (reply,) = yield [txn([], keys.listing, reads=True)]
             queue = queue_of(checked(reply).responses, keys, reply)
             queued = queue.at(key, own.token)
@@ -116,7 +119,8 @@ class TurnstileOperations:
 
     def _mark_wanted(self, keys: TurnstileKeys, queue: ClaimQueue, lease: EtcdLease) -> Operation[None]:
         """Tell the holders of a lock that another client wants it."""
-        # That client was refused because it did not want to wait.
+        # This is called when a non-blocking attempt was refused. Such an attempt leaves no entry in the queue, so write
+        # a separate key for the holders to see.
         if queue.admitted and not queue.is_marked(last := queue.claims[queue.admitted - 1]):
             (reply,) = yield [txn([], [put(keys.wanted, b"%d" % last.token, lease.id)])]
             self.state.has_expired(lease, reply)
@@ -128,7 +132,8 @@ class TurnstileOperations:
             own.renew(at)
             state.unanswered.pop((keys.turnstile.address, claim.id), None)
             return own
-        # If this client knows the etcd lease, it has added the entry itself, and the reply was lost.
+        # The entry in the lock's queue may already be attached to one of this client's etcd leases. That happens if
+        # this client created it, but the reply was lost.
         lease = state.leases.get(queued.lease)
         if lease is None:
             lease = yield from state.lease(claim.ttl_s)
@@ -153,12 +158,10 @@ class TurnstileOperations:
             return ClaimStatus(State.WAITING, own.token, check_in_s=queue.check_in_s(queued))
         own.admitted = True
         own.wanted = own.wanted or queue.is_wanted(queued)
-        # Most locks are released before their first renewal, so do not watch a lock before that.
+        # Start an etcd watch on a held lock only at its first renewal, because most locks are released before then.
         if renewed and self.watcher is not None:
             self.watcher.watch_admitted(own, queue)
         return ClaimStatus(State.ADMITTED, own.token, own.wanted)
-
-    # -- leave
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Operation[bool]:
         """Leave the queue of a lock. Return whether this client was in the queue.
@@ -167,7 +170,7 @@ class TurnstileOperations:
         """
         state, keys = self.state, self.state.keys_of(turnstile)
         own = state.own_claim(turnstile, claim_id)
-        # Whether an earlier request to delete the claim was sent without getting a reply.
+        # `tried` is True if an earlier request to delete this queue entry got no reply, and so may have been executed.
         tried = own is not None and own.leaving
         if own is not None and not tombstone:
             own.leaving = True
@@ -175,11 +178,14 @@ class TurnstileOperations:
             note = [put(keys.last_released.key, b"%d" % own.token, own.lease.id)] if own.admitted and own.waited else []
             (reply,) = yield [txn([created_at(key, own.token)], [*note, delete(key)])]
             if note and isinstance(reply, EtcdFull):
-                # etcd's database is full, so delete the entry without writing a note for the next client.
+                # etcd's database is full and refuses new data. Retry the deletion alone, without recording the fencing
+                # token of the released lock.
                 tried = True
                 (reply,) = yield [txn([created_at(key, own.token)], [delete(key)])]
             if isinstance(reply, Unavailable):
-                own.leaving = tried  # the request was certainly not executed
+                # `Unavailable` means that this delete was not executed, so reset the flag that says whether the queue
+                # entry may already have been deleted.
+                own.leaving = tried
             if not state.has_expired(own.lease, reply) and checked(reply).succeeded:
                 state.remove(own)
                 return True
@@ -201,7 +207,8 @@ class TurnstileOperations:
         queued = queue_of(checked(reply).responses, keys, reply).find(claim_id)
         if queued is None:
             return False
-        # Store no tombstone: the evicted client would take it for a release of its own.
+        # Only delete the entry, and store no tombstone (a record of a release). From a tombstone, the evicted client
+        # would conclude that it had released the lock itself.
         key = KeyRange(queued.key)
         (reply,) = yield [txn([created_at(key, queued.token)], [delete(key)])]
         return bool(checked(reply).succeeded)
@@ -231,7 +238,7 @@ class TurnstileOperations:
             "try again"
         )
 
-    # -- renew
+    # The following methods renew the leases of clients that hold a lock or wait for one.
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Operation[dict[str, ClaimStatus]]:
         """Renew several leases, and return the status of each lease by its id."""
@@ -239,7 +246,8 @@ class TurnstileOperations:
         for turnstile, claim in items:
             if (own := state.own_claim(turnstile, claim.id)) and claim.inbox:
                 own.renew(now())
-        # The reply may come from an etcd leader that was replaced. Then the new leader has to renew the leases again.
+        # A renewal may be confirmed by an etcd leader that has since been replaced. In that case, the loop renews the
+        # leases again with the new leader.
         for _ in range(TRIES):
             leases: dict[int, EtcdLease] = {}
             due: dict[int, EtcdLease] = {}
@@ -274,10 +282,12 @@ class TurnstileOperations:
             return keys, (keys.base, True), [get(keys.claims), keys.listing[1]]
         alone = own.admitted and claim.weight >= turnstile.capacity
         watched = own.wanted or (now() < own.list_at and self.watcher is not None and self.watcher.is_watching(own))
-        # In a group, the queue lists all members. If each member read it, the cost would grow with their square.
+        # Read only this client's own key instead of the whole queue, if that is enough. A group's queue has an entry
+        # for every member, so the total cost would be quadratic if each member read all of it.
         if (alone and watched) or (turnstile.announces and not claim.weight):
             return own.keys, (own.key, False), [get(KeyRange(own.key), keys_only=True)]
-        # The watch may have failed without an error, so read the queue from time to time in spite of it.
+        # Read the lock's whole queue now, and again after one TTL. This is done from time to time even if etcd is
+        # watching the queue for this client, because a watch can fail silently.
         own.list_at = now() + claim.ttl_s
         return own.keys, (own.keys.base, False), own.keys.listing
 
@@ -305,8 +315,9 @@ class TurnstileOperations:
 
 def _enter(keys: TurnstileKeys, key: bytes, claim: Claim, lease: EtcdLease, seen: int | None) -> EtcdRequest:
     """Return the etcd request that adds an entry to the queue of a lock."""
-    # The request fails if the key is in use, if the client has already left, or if another client has joined after the
-    # etcd revision `seen`. If `seen` is None, other clients may have joined, but only with the same capacity.
+    # The request is a transaction. It fails if `key` already exists, or if a tombstone shows that this entry was
+    # already released. It also fails if another client has joined the queue since the etcd revision `seen`. If `seen`
+    # is None, it fails instead if a client in the queue has specified a different number of permits for the lock.
     own, tombstone = KeyRange(key), keys.tombstone(claim.id)
     others = keys.same_capacity if seen is None else [created_before(keys.claims, seen + 1)]
     value = b'{"id":%b,"owner":%b,"payload":"%b","entered_at":%.3f}' % (
@@ -325,5 +336,7 @@ def _json(text: str) -> bytes:
 
 
 def _move(queued: QueuedClaim, lease: EtcdLease) -> EtcdRequest:
-    """Return the request that attaches an entry of a queue to another etcd lease."""
+    """Return the request that attaches the etcd key of ``queued``, an entry in a lock's queue,
+    to the etcd lease ``lease``.
+    """
     return txn([created_at(KeyRange(queued.key), queued.token)], [move(queued.key, lease.id)])

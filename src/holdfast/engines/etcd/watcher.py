@@ -44,7 +44,8 @@ class ClaimWatcher:
         self._loop = loop
         self._loop_thread = threading.get_ident() if loop.is_running() else 0
         self._watches = KeyWatches(calls, loop)
-        self._turnstiles: dict[str, KeyWatch] = {}  # maps the address of a group to the watch that reports its changes
+        # Maps the address of each watched queue, such as a group's, to the etcd watch that reports its changes.
+        self._turnstiles: dict[str, KeyWatch] = {}
         self._checks = ClaimChecks(state, calls, loop, self._on_result)
         state.stop_watching = lambda own: self._on_loop(self._end_watches, own) if own.watches else None
         state.on_gone = lambda own: self.deliver(Signal(model.GONE, own.id))
@@ -57,10 +58,12 @@ class ClaimWatcher:
         with contextlib.suppress(RuntimeError):  # the event loop may be closed already
             self._loop.call_soon_threadsafe(step, *args)
 
-    # -- waiting claims
+    # The following methods watch the queues of locks that this client is still waiting for.
 
     def watch_waiting(self, own: OwnClaim, queue: ClaimQueue) -> None:
-        """Watch a queue in which this client waits for a lock, and notify the client when it gets the lock."""
+        """Start watching a lock's ``queue`` in etcd on behalf of ``own``, this client's waiting entry, and notify the
+        client when it gets the lock.
+        """
         self._on_loop(self._watch_waiting, own, queue)
 
     def _watch_waiting(self, own: OwnClaim, queue: ClaimQueue) -> None:
@@ -93,7 +96,7 @@ class ClaimWatcher:
     def _on_deletion_for_first(
         self, own: OwnClaim, blocker: bytes, admitted_if: Sequence[KeyCondition]
     ) -> WatchCallback:
-        # One watch covers the whole queue, because etcd reports events in order only within one watch.
+        # A single etcd watch covers all keys of the lock's queue, because etcd orders events only within one watch.
         check = self._on_deletion(own, blocker, admitted_if)
 
         def on_events(events: list[WatchEvent] | None) -> None:
@@ -107,15 +110,17 @@ class ClaimWatcher:
 
         return on_events
 
-    # -- admitted claims
+    # The following methods watch locks that this client already holds.
 
     def watch_admitted(self, own: OwnClaim, queue: ClaimQueue) -> None:
-        """Watch a lock that this client has, and notify the client when others want the lock or when it is lost."""
+        """Watch a lock that this client holds, and notify the client if another one wants the lock or if it is lost."""
         if not own.wanted and not own.keys.turnstile.announces and own.keys.base not in own.watches:
             self._on_loop(self._watch_admitted, own, queue)
 
     def is_watching(self, own: OwnClaim) -> bool:
-        """Return whether this client is notified when others wait for its lock."""
+        """Return whether an etcd watch is active that tells this client when others start
+        waiting for a lock that it holds.
+        """
         watch = own.watches.get(own.keys.base)
         return watch is not None and watch.started.done() and self._watches.connected
 
@@ -140,7 +145,7 @@ class ClaimWatcher:
         if watch := own.watches.pop(key, None):
             self._watches.remove(watch)
 
-    # -- the state of a claim, as watches and checks report it
+    # The following methods handle news from etcd about whether this client holds a lock or is still waiting for it.
 
     def _on_result(self, own: OwnClaim, result: State | ClaimQueue) -> None:
         if isinstance(result, ClaimQueue):
@@ -172,12 +177,15 @@ class ClaimWatcher:
             self.deliver(Signal(model.ADMITTED, own.id))
 
     def _on_gone(self, own: OwnClaim) -> None:
-        """Forget a lock that expired or was released by another client, and notify this client."""
+        """Handle the loss of this client's entry in a lock's queue, which expired or was deleted by another client.
+
+        The entry is no longer tracked, and the client is notified.
+        """
         if self._state.has(own) and not own.leaving:
             self._state.remove(own)
             self._state.on_gone(own)
 
-    # -- announcing turnstiles
+    # The following methods watch a whole queue, and report every client that joins or leaves it.
 
     async def watch(self, turnstile: Turnstile, timeout_s: float) -> None:
         """Notify this client from now on whenever a client joins or leaves the queue ``turnstile``.
@@ -197,14 +205,12 @@ class ClaimWatcher:
             raise Unavailable(f"etcd did not confirm the watch on {address} within {timeout_s:g} s") from None
 
     def unwatch(self, turnstile: Turnstile) -> None:
-        """Stop notifying this client of changes to the queue ``turnstile``."""
+        """Stop notifying this client when others join or leave ``turnstile``, the queue of a lock or group."""
         self._on_loop(self._unwatch, turnstile.address)
 
     def _unwatch(self, address: str) -> None:
         if watch := self._turnstiles.pop(address, None):
             self._watches.remove(watch)
-
-    # -- closing
 
     async def close(self) -> None:
         await self._checks.close()
@@ -212,7 +218,7 @@ class ClaimWatcher:
         await self._calls.close()
 
     def abandon(self) -> None:
-        """Drop the connection that a forked child process inherited. The parent process can still use it."""
+        """In a forked child process, drop the connection inherited from the parent. The parent can still use it."""
         self._calls.abandon()
         _abandoned.append(self)
 

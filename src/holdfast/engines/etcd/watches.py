@@ -70,12 +70,13 @@ class KeyWatch:
 
     @property
     def _starts_from_now(self) -> bool:
-        # An etcd watch that starts in the past may get its events up to 100 ms late.
+        # Start a new watch for deletions at the current revision, because an etcd watch that starts at a past revision
+        # may get its events up to 100 ms late.
         return self.deletes_only and self._starts == 1
 
     def on_started(self, revision: int) -> None:
         """Process etcd's message that the watch has started."""
-        # If earlier changes may have been missed, the callback is called with None.
+        # If changes from before the start may have been missed, the watch's callback is called with None to say so.
         from_now, restarted = self._starts_from_now, self._starts > 1
         missed = restarted or (from_now and not 0 < revision < self.revision)
         if missed:  # after a restart, etcd may leave out deleted history without a warning (etcd-io/etcd#18089)
@@ -88,7 +89,9 @@ class KeyWatch:
             self.callback(None)
 
     def on_events(self, events: list[WatchEvent], revision: int) -> None:
-        """Pass new events to the callback of this watch."""
+        """Pass the ``events`` that etcd has reported for this watch to its callback, skipping those from before the
+        watch began. Record that it has now seen everything up to ``revision``.
+        """
         self.revision = revision + 1
         if new := [event for event in events if event.kv.changed >= self._first]:
             self.callback(new)
@@ -136,7 +139,9 @@ class KeyWatches:
             self._connection.send(self._call, message())
 
     def follow_member(self) -> None:
-        """Close the connection if its server has failed, so that another server is used."""
+        """Close the connection for watches if the client has switched to another etcd server, so that the
+        watches move to that server, too.
+        """
         if self._connection is not None and self._connection.member != self._calls.members.current:
             self._connection.close()
 
@@ -195,7 +200,8 @@ class KeyWatches:
             else:
                 self._fail(response.reason)
         elif response.created and watch.reports_old_events and 0 < response.revision < watch.revision - 1:
-            # The server's revision is lower than before, so the server has lost its data.
+            # etcd reports a lower revision than this watch has already seen, so it has lost
+            # data. Start the watch again.
             self._restart(watch)
         elif response.created:
             watch.on_started(response.revision)
@@ -203,7 +209,7 @@ class KeyWatches:
             watch.on_events(response.events, response.revision)
 
     def _restart(self, watch: KeyWatch) -> None:
-        """Restart a watch after etcd has deleted old revisions."""
+        """Restart a watch from the current revision, because etcd has compacted away the revisions that it needed."""
         old_id = watch.id
         self._send(lambda: unwatch(old_id))
         del self._watches[old_id]
@@ -215,7 +221,9 @@ class KeyWatches:
             self._send(watch.start_request)
 
     def _fail(self, reason: str) -> None:
-        """Close the connection to etcd, so that all watches start again."""
+        """Handle etcd's refusal of a watch by closing the connection, so that all watches are
+        set up again on a new one.
+        """
         self._error = Unavailable(f"etcd refused a watch: {reason or 'no reason given'}")
         self._calls.members.login = b""
         if self._connection is not None:

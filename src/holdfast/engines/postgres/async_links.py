@@ -53,8 +53,6 @@ class AsyncPostgresLink:
         self._connecting_signals = asyncio.Lock()
         self._closed = False
 
-    # -- calls
-
     async def call(self, request: Request[T], timeout_s: float) -> T:
         loop = asyncio.get_running_loop()
         until = loop.time() + timeout_s
@@ -131,7 +129,7 @@ class AsyncPostgresLink:
         finally:
             self._connecting = None
 
-    # -- signals
+    # The following methods subscribe to the server's notifications about locks.
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._closed:
@@ -142,8 +140,10 @@ class AsyncPostgresLink:
         return await self._connect_signals(functools.partial(self._signals.listen, deliver, resync), timeout_s)
 
     async def _connect_signals(self, connect: Callable[[float], T], timeout_s: float) -> T:
-        """Run the blocking function ``connect`` in a thread, for one task at a time."""
-        # Raises `Unavailable` if it takes too long.
+        """Run ``connect``, a blocking function that sets up the PostgreSQL connection for notifications, in a thread.
+        Only one task does so at a time.
+        """
+        # Raises `Unavailable` if another task is still connecting after `timeout_s` seconds.
         until = monotonic() + timeout_s
         try:
             async with asyncio.timeout(timeout_s):
@@ -183,8 +183,6 @@ class AsyncPostgresLink:
         except TimeoutError:
             future.cancel()
             raise Unavailable(f"PostgreSQL at {self._target.where} did not answer in time") from None
-
-    # -- closing
 
     async def close(self) -> None:
         self._closed = True

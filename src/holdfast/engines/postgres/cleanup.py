@@ -85,7 +85,9 @@ class RowCleanup:
         self._after = _start()
 
     def due(self) -> Call | None:
-        """Return the call that deletes unused rows, or None if it is too early for the next cleanup."""
+        """Return the PostgreSQL call that deletes a batch of unused rows from holdfast's tables, or
+        None if no cleanup is due yet.
+        """
         now = monotonic()
         if now < self._at:
             return None
@@ -93,9 +95,11 @@ class RowCleanup:
         return SWEEP, (b"%d" % self._after,)
 
     def note(self, reply: Any) -> None:
-        """Schedule the next cleanup of the database: soon if the last one has deleted many rows."""
+        """Process the ``reply`` to a query that deleted a batch of unused rows, and schedule the next such cleanup:
+        soon if many rows were deleted.
+        """
         if isinstance(reply, Exception) or reply.status == ERROR:
-            log.debug("unused rows were not deleted: %s", reply)
+            log.debug("the periodic cleanup of unused rows in PostgreSQL failed: %s", reply)
             return
         (row,) = rows_of(reply)
         seen, last, gone = (row.number_at(column) for column in range(3))

@@ -17,7 +17,9 @@ from .target import Postgres
 
 @hide_variables
 def connect(target: Postgres, timeout_s: float) -> Any:
-    """Connect to the first host of ``target`` that accepts a connection. Return it as an object of libpq."""
+    """Connect to the first PostgreSQL host of ``target`` that accepts a connection, and return the
+    libpq connection (``PGconn``).
+    """
     started = monotonic()
     hosts = target.attempts()
     failure: HoldfastError | None = None
@@ -48,16 +50,17 @@ def connect(target: Postgres, timeout_s: float) -> Any:
 
 def libpq_connection(made: Any) -> Any:
     """Return the libpq connection inside a psycopg connection."""
-    # Raise `Misuse` if the connection is in use.
+    # `made` comes from the user's connection factory. Raises `Misuse` if it is not a psycopg connection, or is in a
+    # transaction or pipeline, and `Unavailable` if it is closed.
     if not isinstance(made, psycopg.Connection | psycopg.AsyncConnection):
         raise Misuse(f"the function that makes connections returned {type(made).__name__}, not a psycopg connection")
     pg: Any = made.pgconn
     if pg.status != pq.ConnStatus.OK:
-        raise Unavailable("the function that makes connections returned a closed connection")
+        raise Unavailable("the connection factory that was passed to holdfast returned a closed connection")
     if pg.transaction_status != pq.TransactionStatus.IDLE or pg.pipeline_status != pq.PipelineStatus.OFF:
         raise Misuse(
-            "the function that makes connections returned one that is in use: holdfast never joins your transactions; "
-            "let the function open a new connection each time"
+            "the function that makes connections returned one that is in use, in a transaction or pipeline: "
+            "holdfast never joins your transactions, so make the function open a new connection each time"
         )
     return pg
 

@@ -36,7 +36,9 @@ _LATE = object()
 
 
 class TurnLock(NamedTuple):
-    """An advisory lock in PostgreSQL that a client holds while the next client in the queue waits for it."""
+    """A PostgreSQL advisory lock that a client holds while it is in a lock's queue. The next client in the queue blocks
+    on it, and so wakes when its turn comes.
+    """
 
     claim: bytes
     queue: bytes
@@ -95,7 +97,7 @@ class PostgresConnection:
             self.closed = True
         return errors.server_error(state, text, self.where, errors.grants(self.target.schema, self._role))
 
-    # -- before the first call
+    # The following methods check and prepare a new connection before its first use.
 
     def _check_server(self, until: float) -> None:
         """Raise an exception if this server cannot store locks, such as a read-only standby."""
@@ -128,14 +130,16 @@ class PostgresConnection:
             self._create_schema(until)
         (version,) = self.query(f'SELECT max(version) FROM "{schema}".meta', until)
         if (layout := (version.get_value(0, 0) or b"unknown").decode()) != str(LAYOUT):
-            raise other_layout(f'the schema "{schema}"', layout, LAYOUT)
+            raise other_layout(f'the PostgreSQL schema "{schema}"', layout, LAYOUT)
         if exists == b"t" and current != b"t":
             self.query(extension(schema), until)
             (found,) = self.query(f"SELECT {is_current(schema)}", until)
             self.has_turns = found.get_value(0, 0) == b"t"
 
     def prepare(self, until: float) -> None:
-        """Prepare the SQL statements that are used often."""
+        """Set up a new connection: PREPARE the frequently used statements (unless behind a
+        pooler), and enter pipeline mode.
+        """
         self.has_turns &= not self.pooled
         if not self.pooled:
             settings = "SET search_path TO pg_catalog; SET default_transaction_isolation TO 'read committed'"
@@ -188,12 +192,12 @@ class PostgresConnection:
         except psycopg.Error as error:
             raise errors.not_connected(str(error), self.where, 0.0) from None
 
-    # -- calls
+    # The following methods send pipelined SQL statements and receive their results.
 
     def send(self, call: Call, waiter: Any, begins: bool) -> None:
-        """Send a call without waiting for its result."""
-        # `waiter` identifies the result when it arrives. With `begins` the call is sent in an explicit transaction with
-        # the isolation level READ COMMITTED.
+        """Send one SQL statement to PostgreSQL in pipeline mode, without waiting for its result."""
+        # `waiter` is an object by which the caller recognises the result when it arrives. If `begins` is true, the
+        # statement runs in an explicit transaction with the isolation level READ COMMITTED.
         statement = call[0]
         values = [*call[1]]  # psycopg 3.2 accepts a list, but no tuple.
         try:
@@ -216,7 +220,9 @@ class PostgresConnection:
             raise self.unknown_outcome(error) from None
 
     def receive(self) -> list[tuple[Any, Any]]:
-        """Return the results that have arrived, each with the object that was passed along with its call."""
+        """Return the query results that have arrived from PostgreSQL, as ``(waiter, result)`` pairs. ``waiter`` is the
+        object that was passed to `send` with the query.
+        """
         # Raise `OutcomeUnknown` if the connection is lost.
         done: list[tuple[Any, Any]] = []
         pg = self.pg
@@ -249,7 +255,9 @@ class PostgresConnection:
         results, self._results = self._results, []
         for result in results:
             if result.status == ERROR:
-                if len(results) > 1:  # the call began with a BEGIN, so its transaction is still open
+                if len(results) > 1:
+                    # Several results mean that the statement was preceded by a BEGIN, so the failed
+                    # transaction is still open.
                     self._roll_back()
                 return result
         return results[max(0, len(results) - 2)] if results else self.unknown_outcome("it sent no result")
@@ -276,9 +284,11 @@ class PostgresConnection:
     def exchange(
         self, calls: Sequence[Call], timeout_s: float, begins: bool = False, last: Call | None = None
     ) -> list[Any]:
-        """Send several calls at once.
+        """Send several SQL statements to PostgreSQL in one pipeline, and wait for their results.
 
-        Return each call's result, or an `OutcomeUnknown` exception if it does not arrive in time.
+        Return each statement's result, or an `OutcomeUnknown` exception in its place if it does not arrive in time.
+        With ``begins``, each runs in an explicit transaction. ``last`` is sent after the others but not waited for;
+        `late_result` returns its result.
         """
         replies: list[Any] = [None] * len(calls)
         missing = len(calls)
@@ -323,8 +333,6 @@ class PostgresConnection:
         while self.late_result() is None:
             if not ready_sockets(until, self.fileno):
                 self.close()
-
-    # -- closing
 
     def is_fresh(self) -> bool:
         """Return whether an idle connection can still be used."""

@@ -92,11 +92,11 @@ class PostgresEngine:
 
     def _channel(self, turnstile: Turnstile) -> str:
         """Return the notification channel for changes of a queue."""
-        # Its name contains a hash, since its length is limited.
+        # PostgreSQL limits the length of channel names, so use a hash of the lock's address.
         key = f"{self.target.schema} ".encode() + self._key(turnstile.address)
         return f"holdfast_{hashlib.sha256(key).hexdigest()[:32]}"
 
-    # -- requests: turnstiles
+    # The following methods build requests for turnstiles (the queues of locks, semaphores, elections and groups).
 
     def ping(self) -> Request[None]:
         return Request("ping", (sql.PING, ()), _none)
@@ -140,7 +140,7 @@ class PostgresEngine:
 
         return Request("look", (sql.LOOK, (self._key(turnstile.address),)), parse)
 
-    # -- requests: cells
+    # The following methods build the requests for cells (stored values that only a lock's holder may write).
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         return Request("open", (sql.OPEN, (self._key(cell), *_fence(fence))), _cell_reply)
@@ -168,7 +168,8 @@ class PostgresEngine:
     def drop(self, cell: str) -> Request[bool]:
         return Request("drop", (sql.DROP, (self._key(cell),)), _is_true)
 
-    # -- listings (at the end, because below this point `list` means the method)
+    # The listing methods come last, because below this point the name `list` refers to the method
+    # instead of the built-in type.
 
     def list(self, prefix: str) -> Request[Sequence[Turnstile]]:
         start = self._key(prefix)
@@ -197,7 +198,7 @@ class PostgresEngine:
         return found
 
 
-# -- arguments of the stored functions
+# The following helpers encode the arguments of holdfast's stored functions in PostgreSQL.
 
 
 def _bool(value: bool) -> bytes:
@@ -216,7 +217,7 @@ def _first(pair: tuple[bytes, Claim]) -> bytes:
     return pair[0]
 
 
-# -- results of the stored functions
+# The following helpers decode the results of holdfast's stored functions in PostgreSQL.
 
 
 def _none(reply: Any) -> None:
@@ -232,7 +233,8 @@ def _parse_enter(turnstile: Turnstile, reply: bytes) -> ClaimStatus:
     # Raise `Misuse` if the queue is in use with a different capacity.
     if reply.startswith(b"C "):
         raise rule.other_capacity(turnstile, int(reply[2:]))
-    return _status(*reply.split()[:4])  # a fifth word is about turn locks
+    # A fifth field, if any, concerns the advisory locks used for waiting (see turns.sql) and is ignored here.
+    return _status(*reply.split()[:4])
 
 
 def _renew_parser(ids: Sequence[str]) -> Callable[[bytes], dict[str, ClaimStatus]]:
@@ -281,7 +283,8 @@ def _cell_snapshot(rows: Sequence[BinaryRow]) -> CellSnapshot:
         return CellSnapshot()
     head = rows[0]
     return CellSnapshot(
-        # The first row has no key and contains the cell's value. Each other row is an entry.
+        # If the cell has a value, it is in the first row, which then has no key. All other rows
+        # are the cell's keyed entries.
         value=head.data(4) if head.data(3) is None else None,
         version=head.number_at(0),
         token=head.number_at(1),

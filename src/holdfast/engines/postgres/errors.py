@@ -94,7 +94,9 @@ def not_connected(text: str, where: str, tried_s: float) -> HoldfastError:
 
 
 def statement_pooling(where: str) -> Unsupported:
-    """Return the exception for a pooler in statement mode, which does not allow transactions."""
+    """Return the exception to raise if the PostgreSQL connection pooler at ``where`` is in statement mode, which
+    does not allow transactions.
+    """
     return Unsupported(
         f"the pooler at {where} is in statement mode, which allows no transactions: connect to a database entry with "
         "pool_mode=transaction or session, or to the server itself"

@@ -61,7 +61,8 @@ def read_facts(engine: PostgresEngine, timeout_s: float, measure_s: float) -> En
     target = engine.target
     if target.is_asynchronous:
         raise Misuse(
-            "holdfast doctor can't use asyncio: give it a URL, a pool, or a function that returns psycopg.connect(...)"
+            "holdfast doctor can't use asyncio connections to PostgreSQL: give it a URL, a blocking pool, or "
+            "a function that returns psycopg.connect(...)"
         )
     queries = _HealthQueries(target, timeout_s)
     says: dict[str, str] = {}
@@ -126,7 +127,7 @@ def _pooler(queries: _HealthQueries, pid: int) -> str:
 
 def _schema(queries: _HealthQueries, schema: str, says: dict[str, str]) -> None:
     """Find out whether holdfast's database schema exists, and which rights on it this role has."""
-    # Store the results in `says`.
+    # The results are added to `says`, the dict of facts about the server that `holdfast doctor` evaluates.
     ((stands, creates),) = queries.rows(
         "SELECT EXISTS (SELECT FROM pg_catalog.pg_class JOIN pg_catalog.pg_namespace ON pg_namespace.oid = relnamespace"
         f" WHERE nspname = '{schema}' AND relname = 'meta'),"
@@ -156,7 +157,7 @@ def _time_lock_calls(
     connection: PostgresConnection, engine: PostgresEngine, timeout_s: float, measure_s: float
 ) -> list[float]:
     """Estimate how long the engine takes to acquire and release a free lock."""
-    # This measures two calls that take about as long, but change nothing.
+    # To avoid changing any data, time two read-only calls, which take about as long as an acquire and a release.
     call = engine.read("holdfast doctor", ()).body
     connection.pg.enter_pipeline_mode()
     connection.fileno = connection.pg.socket

@@ -49,8 +49,6 @@ class PostgresLink:
     def _connect(self, timeout_s: float) -> PostgresConnection:
         return connect_for_calls(self._target, monotonic() + timeout_s)
 
-    # -- calls
-
     def call(self, request: Request[T], timeout_s: float) -> T:
         until = monotonic() + timeout_s
         if self._target.ends_with_connection and request.op == "enter" and not self._signals.is_connected:
@@ -76,7 +74,11 @@ class PostgresLink:
         raise AssertionError("unreachable")
 
     def _enter(self, request: Request[T], turn: TurnWait, until: float) -> T:
-        """Join the queue of a lock, and begin to wait for the client ahead."""
+        """Send ``request``, which adds this client to a lock's queue, and return its result. ``until`` is the deadline.
+
+        If possible, the same PostgreSQL connection then blocks on an advisory lock held by the client ahead in the
+        queue, so that it wakes as soon as that client leaves. ``turn`` tracks this wait.
+        """
         try:
             with (borrowed := _BorrowedConnection(self._pool, until)) as connection:
                 if connection.has_turns and not self._replies.begins:
@@ -91,7 +93,11 @@ class PostgresLink:
         return self._call(request, until)
 
     def _pass_on(self, request: Request[T], own: PostgresConnection, until: float) -> T:
-        """Release a lock on the database connection for which the next client in the queue waits."""
+        """Release a lock by running ``request``, and wake the next client in the lock's queue.
+
+        That client is blocked on a PostgreSQL advisory lock held by the connection ``own``. So the request runs on that
+        connection, and releases the advisory lock too.
+        """
         with _BorrowedConnection(self._pool, until, own) as connection:
             (reply,) = connection.exchange([self._turns.passing_on(request.body, connection)], _left_s(until))
             if not self._replies.must_resend(reply):
@@ -121,7 +127,7 @@ class PostgresLink:
         if call is not None and not connection.closed:
             self._cleanup.note(connection.exchange([call], TIMEOUT_S, self._replies.begins)[0])
 
-    # -- signals
+    # The following methods set up notifications about changes to locks.
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._pool.closed:
@@ -146,8 +152,6 @@ class PostgresLink:
                 if isinstance(reply, Exception):
                     raise reply
             return connection.pooled
-
-    # -- closing
 
     def close(self) -> None:
         self._pool.close()
@@ -194,11 +198,16 @@ def _left_s(until: float) -> float:
 
 
 def connect_for_calls(target: Postgres, until: float, made: Any = None) -> PostgresConnection:
-    """Return a PostgreSQL connection that sends the requests about locks."""
-    # If `made` is given, use that psycopg connection. Otherwise open a new one.
+    """Return a PostgreSQL connection that is prepared for lock requests (as opposed to listening for notifications).
+    ``until`` is the deadline for connecting.
+    """
+    # `made` is an existing psycopg connection to use. If it is None, a new connection is opened.
     if made is None and target.make is not None:
         if target.is_asynchronous:
-            raise Misuse("this function makes connections for asyncio: give it to holdfast.aio.connect()")
+            raise Misuse(
+                "the given connection function makes connections for asyncio, which a blocking client cannot "
+                "use: give it to holdfast.aio.connect()"
+            )
         made = target.make()
     connection = PostgresConnection(target, max(0.05, until - monotonic()), made)
     try:

@@ -38,13 +38,13 @@ Probe = Callable[[str | None, float], bool]
 
 def signals_of(payload: str, address: str | None) -> list[Signal]:
     """Return the changes of locks that a notification from PostgreSQL reports."""
-    # `address` is the address of a queue if the notification was sent because that queue changed. It is '' for
-    # notifications to this client.
+    # If the notification came on the channel that reports changes to one queue, `address` is the address of that queue.
+    # It is '' for notifications sent to this client in particular.
     if address:
         return [Signal(model.CHANGED, address)]
     try:
         key = bytes.fromhex(payload[1:]).decode()
-    except ValueError:  # another program has sent this notification
+    except ValueError:  # The payload is not in holdfast's format, so some other program sent this notification.
         return []
     kinds = {"a": [model.ADMITTED], "b": [model.WANTED, model.ADMITTED], "w": [model.WANTED]}.get(payload[:1], [])
     return [Signal(kind, key) for kind in kinds]
@@ -61,7 +61,7 @@ class PostgresListener:
         self.connected = threading.Event()
         self._connection: PostgresConnection | None = None
         self._inbox = inbox
-        # The address of the queue whose changes each notification channel reports.
+        # Maps each notification channel to the address of the lock queue whose changes it reports.
         self._channels: dict[str, str] = {self.channel: ""}
         self._confirmed: set[str] = set()
         self._changed = threading.Condition()
@@ -75,7 +75,7 @@ class PostgresListener:
     def channel(self) -> str:
         return f"holdfast_{self._inbox}"
 
-    # -- called by other threads
+    # The following methods are called by the client's other threads, not by the listener's own thread.
 
     def start(self, probe: Probe, timeout_s: float) -> None:
         """Connect to the server and start to receive notifications."""
@@ -87,8 +87,9 @@ class PostgresListener:
             probe(self.channel, max(0.001, until - monotonic()))
             if not self._notified.wait(max(0.0, until - monotonic())):
                 raise Misuse(
-                    f"notifications sent at {self.target.where} do not arrive at {self.target.listener.where}: "
-                    "listen_url= must lead to the same database, and not through a pooler in transaction mode"
+                    f"a test notification sent to PostgreSQL at {self.target.where} did not arrive on the "
+                    f"listening connection to {self.target.listener.where}: listen_url= must point to the "
+                    "same database, and must not go through a pooler in transaction mode"
                 )
 
     def add(self, channel: str, address: str, timeout_s: float) -> None:
@@ -128,21 +129,24 @@ class PostgresListener:
         self._wake_receiver.close()
         self._wake_sender.close()
 
-    # -- on the listener's own thread (and `_connect` in `start`)
+    # The following methods run in the listener's background thread. `_connect` is also called from `start`.
 
     def _connect(self, until: float) -> None:
         target = self.target.listener
         made = target.make() if target.make is not None and not target.is_asynchronous else None
         if target.is_asynchronous:
             raise Unsupported(
-                "signals need a connection that a thread can open: give a URL, a pool, a plain function, or listen_url="
+                "holdfast receives PostgreSQL notifications in a thread, which cannot call an async "
+                "connection function: pass a URL, a pool or a non-async function instead, or also set "
+                "listen_url="
             )
         connection = PostgresConnection(target, max(0.05, until - monotonic()), made)
         try:
             if self.target.ends_with_connection:
                 if connection.pooled:
                     raise Unsupported(
-                        "ends_with_connection needs a connection to the server itself: give its URL as listen_url="
+                        "the option ends_with_connection needs a connection to the server itself, not "
+                        "through a connection pooler: give its URL as listen_url="
                     )
                 connection.query(f"SELECT \"{self.target.schema}\".tie('{self._inbox}')", until)
             with self._changed:
@@ -170,7 +174,7 @@ class PostgresListener:
             try:
                 self._receive()
             except (HoldfastError, psycopg.Error, OSError) as error:
-                log.info("the connection for signals broke and is opened again: %s", error)
+                log.info("the connection for notifications from PostgreSQL broke, and is being reopened: %s", error)
             if self._closing.is_set():
                 break
             self.connected.clear()
@@ -184,7 +188,7 @@ class PostgresListener:
                     self.resync()
                     break
                 except Exception as error:
-                    log.debug("the connection for signals cannot be opened yet: %s", error)
+                    log.debug("the connection for PostgreSQL notifications cannot be opened yet, retrying: %s", error)
                     self._closing.wait(pause_s * random.uniform(0.5, 1))
                     pause_s = min(2.0, pause_s * 2)
         self._close_sockets()

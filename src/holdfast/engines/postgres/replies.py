@@ -51,7 +51,8 @@ class PostgresReplies:
         self, requests: Sequence[Request[Any]], connection: PostgresConnection
     ) -> Generator[Sequence[Call], list[Any], list[Any]]:
         """Run several requests at once. Return a result or an exception for each of them."""
-        # This generator does no I/O. It yields the calls, and the caller sends them and passes the replies to `send()`.
+        # This generator does no I/O itself. It yields lists of SQL calls; its caller executes them, and passes the
+        # replies back in with the generator's `send()`.
         calls: list[Call] = [request.body for request in requests]
         replies = yield calls
         again = [number for number, reply in enumerate(replies) if self.must_resend(reply)]

@@ -21,8 +21,8 @@ BINARY = (BYTEA, BYTEAS, INT8S, TEXTS)
 class Statement:
     """An SQL statement with parameters, or a call of a stored function."""
 
-    # In `sql`, @schema@ stands for the name of holdfast's schema. With `rows` the result is a list of rows, otherwise a
-    # single value.
+    # In `sql`, the placeholder @schema@ is replaced by the name of holdfast's database schema. If `rows` is true, the
+    # statement returns a list of rows, otherwise a single value.
 
     __slots__ = ("formats", "name", "result_format", "rows", "sql", "types")
 
@@ -102,7 +102,7 @@ def int8s(values: Sequence[int]) -> bytes:
 
 
 class BinaryRow(NamedTuple):
-    """One row of a query result in binary format."""
+    """One row of a PostgreSQL query result in binary format, with methods that decode its columns."""
 
     result: Any
     number: int
@@ -146,7 +146,8 @@ def script(schema: str) -> bytes:
 
 def is_current(schema: str) -> str:
     """Return an SQL expression that is true if the schema has all columns and functions of this release."""
-    # Without them, a semaphore cannot change its number of permits, and there are no turn locks.
+    # An older schema lacks two features: resizing a semaphore, and using advisory locks to wake
+    # only the next waiting client.
     return f"({_has_sizes(schema)} AND pg_catalog.to_regprocedure('\"{schema}\".{_NEWEST}') IS NOT NULL)"
 
 
@@ -163,9 +164,9 @@ def _has_sizes(schema: str) -> str:
 
 def extension(schema: str) -> str:
     """Return the SQL that brings a database schema of an older release up to date."""
-    # The SQL changes nothing if this role does not own the schema, or if other transactions keep the table locked.
-    # This timeout is shorter than that of PostgreSQL's deadlock detection, which could end another client's call
-    # instead.
+    # The SQL changes nothing if the current database role does not own the schema, or if other transactions keep the
+    # table locked. The lock_timeout below is shorter than PostgreSQL's deadlock timeout, so that the upgrade gives up
+    # before deadlock detection can abort another client's transaction.
     return f"""DO $extension$ BEGIN
   PERFORM pg_catalog.set_config('lock_timeout', '500ms', true);
   PERFORM pg_catalog.pg_advisory_xact_lock({LOCK_KEY});

@@ -30,7 +30,11 @@ class SharedPostgresConnection:
         return self.connection.closed
 
     async def exchange(self, calls: Sequence[Call], timeout_s: float, begins: bool) -> list[Any]:
-        """Send several calls at once. Return each call's result, or an exception if it does not arrive in time."""
+        """Send several SQL calls in one pipeline. Return the result of each, or an exception if
+        it does not arrive in time.
+
+        With ``begins``, each call runs in an explicit READ COMMITTED transaction.
+        """
         if self.closed:
             lost = Unavailable(f"the connection to PostgreSQL at {self.connection.where} was lost before this call")
             return [lost] * len(calls)
@@ -75,7 +79,9 @@ class SharedPostgresConnection:
             self._fail(error)
 
     def _expire(self, futures: Sequence[asyncio.Future[Any]], sent_at: float, timeout_s: float) -> None:
-        """Stop waiting for results that have not arrived in time."""
+        """Time out the PostgreSQL queries in ``futures`` that have no result yet, by giving them an
+        `OutcomeUnknown` error as their result.
+        """
         unknown = self.connection.unknown_outcome(f"no reply within {timeout_s:.1f} s")
         for future in futures:
             if not future.done():

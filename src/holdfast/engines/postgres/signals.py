@@ -22,7 +22,9 @@ POLL_S = 0.2
 
 
 class SignalPoller:
-    """Makes a client check its locks several times a second, because PostgreSQL cannot notify it."""
+    """A background thread that makes a client poll its locks several times a second. It is used when notifications from
+    PostgreSQL (LISTEN/NOTIFY) cannot reach the client.
+    """
 
     def __init__(self, resync: Callable[[], None]) -> None:
         self.resync = resync
@@ -38,7 +40,9 @@ class SignalPoller:
 
 
 class SignalSource:
-    """Tells a client when its locks change, by notifications from PostgreSQL or else by polling."""
+    """A client's source of notifications about changes to its locks. It uses PostgreSQL's LISTEN/NOTIFY where
+    possible, and polling otherwise.
+    """
 
     # Polling is needed if all connections go through a pooler that does not pass notifications on.
 
@@ -46,11 +50,13 @@ class SignalSource:
         self._target = target
         self._inbox = inbox
         self._probe = probe
-        # Only functions that run `in_own_thread` may take this lock.
+        # Take this mutex only in functions run by `in_own_thread`. In the main thread, a signal
+        # handler could deadlock on it.
         self._lock = threading.Lock()
         self._listener: PostgresListener | None = None
         self._poller: SignalPoller | None = None
-        self._tied: set[str] = set()  # ids of claims that end if the connection for notifications is lost
+        # These are the ids of this client's lock requests that end if the connection for notifications is lost.
+        self._tied: set[str] = set()
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
         """Start to receive notifications about locks, and pass them to ``deliver``."""
@@ -71,7 +77,9 @@ class SignalSource:
             return True
 
     def replace_callbacks(self, deliver: Deliver, resync: Callable[[], None]) -> bool:
-        """Replace the functions that are called for notifications."""
+        """Replace the callbacks of a running listener: ``deliver`` gets each notification, and ``resync`` is called
+        when some may have been missed. Return False if nothing is listening yet.
+        """
         if self._poller is not None:
             self._poller.resync = resync
             return True
@@ -101,47 +109,62 @@ class SignalSource:
     @contextlib.contextmanager
     def _connecting(self, timeout_s: float) -> Generator[float]:
         """A context manager that lets one thread at a time connect to the server."""
-        # It yields the seconds of the timeout that are left.
+        # The `with` block receives the number of seconds that are left of `timeout_s`.
         until = monotonic() + timeout_s
         if not self._lock.acquire(timeout=timeout_s):
-            raise Unavailable(f"no connection for signals to PostgreSQL at {self._target.where} in {timeout_s:.1f} s")
+            raise Unavailable(
+                f"could not open the connection for notifications to PostgreSQL at {self._target.where} within "
+                f"{timeout_s:.1f} s"
+            )
         try:
             yield max(0.001, until - monotonic())
         finally:
             self._lock.release()
 
     def watch(self, channel: str, address: str, timeout_s: float) -> None:
-        """Notify this client from now on whenever a client joins or leaves a queue."""
+        """Subscribe to the PostgreSQL notification ``channel``, so that this client is told whenever a client joins or
+        leaves the lock queue at ``address``.
+        """
         if self._poller is not None:
             return
         if self._listener is None:
-            raise Misuse("watch() needs listen() first")
+            raise Misuse("listen() must be called before watch(), to set the function that receives the notifications")
         self._listener.add(channel, address, timeout_s)
 
     def unwatch(self, channel: str) -> None:
         if self._listener is not None:
             self._listener.remove(channel)
 
-    # -- claims that end with the listener's connection (``ends_with_connection``)
+    # The following methods implement the option ``ends_with_connection``, with which this client's locks are released
+    # when its LISTEN connection closes.
 
     @property
     def is_connected(self) -> bool:
         return self._listener is not None and self._listener.connected.is_set()
 
     def tie(self, timeout_s: float) -> None:
-        """Wait until the connection for notifications is open."""
+        """Make sure that the PostgreSQL connection on which this client receives notifications is open and ready.
+
+        With the option ``ends_with_connection``, the client's leases are tied to this
+        connection: they end when it does.
+        """
         in_own_thread(functools.partial(self._tie, timeout_s))
 
     def _tie(self, timeout_s: float) -> None:
         with self._connecting(timeout_s) as left_s:
             if not self._connected(left_s).connected.wait(left_s):
                 raise Unavailable(
-                    f"the connection for signals to PostgreSQL at {self._target.where}, on which leases depend, "
-                    f"was not opened again within {left_s:.1f} s"
+                    f"could not reopen the notification connection to PostgreSQL at {self._target.where} "
+                    f"within {left_s:.1f} s; this client cannot hold leases without that connection"
                 )
 
     def note(self, request: Request[Any], outcome: Any) -> None:
-        """Record which locks this client has or waits for now."""
+        """Keep track of the locks that this client holds or waits for, given a ``request`` to join or leave a lock's
+        queue and its ``outcome``.
+
+        This is done only with the option ``ends_with_connection``, under which the client loses these locks if its
+        connection for notifications breaks.
+        """
         if self._target.ends_with_connection and request.op in ("enter", "leave"):
             claim = request.body[1][1].decode()
             if request.op == "enter" and outcome.state in (State.ADMITTED, State.WAITING):
@@ -150,12 +173,12 @@ class SignalSource:
                 self._tied.discard(claim)
 
     def _report_unsure_claims(self) -> None:
-        """Tell the client that its leases may have ended with the lost connection."""
+        """Warn the client that its leases may have ended, because the database connection that
+        they are tied to was lost.
+        """
         if self._listener is not None and self._listener.deliver is not None:
             for claim in list(self._tied):
                 self._listener.deliver(Signal(model.UNSURE, claim))
-
-    # -- closing
 
     def close(self) -> None:
         if self._listener is not None:

@@ -139,7 +139,8 @@ def _split_options(url: str) -> tuple[str, dict[str, str]]:
     base, mark, query = url[login.end() if login else 0 :].partition("?")
     if not mark:
         return url, {}
-    parse_options(query)  # raises an error if an option has two values, of which libpq would take the last one
+    # This is called only to reject an option with two different values; libpq would silently use the last one.
+    parse_options(query)
     base = (login[0] if login else "") + base
     options: dict[str, str] = {}
     # Leave these options encoded, because libpq is stricter than Python about % in options.
@@ -158,7 +159,7 @@ def _parse_bool(text: str) -> bool:
         return True
     if text.lower() in ("false", "0", "no", "off"):
         return False
-    raise Misuse(f"ends_with_connection= must be true or false, not {text!r}")
+    raise Misuse(f"the URL option ends_with_connection= must be true or false, not {text!r}")
 
 
 def _settings_of_pool(pool: Any) -> dict[str, Any]:
@@ -166,7 +167,8 @@ def _settings_of_pool(pool: Any) -> dict[str, Any]:
     options: Any = (pool.kwargs() if callable(pool.kwargs) else pool.kwargs) or {}
     if inspect.isawaitable(conninfo) or inspect.isawaitable(options):
         raise Unsupported(
-            "this pool gets its settings from a coroutine: give holdfast a function that connects instead"
+            "this psycopg pool gets its connection settings from a coroutine, which holdfast cannot await: "
+            "pass a function that opens a connection instead"
         )
     try:
         params = conninfo_to_dict(conninfo)
@@ -190,7 +192,7 @@ def _where(params: Mapping[str, Any]) -> str:
 def _identity(params: Mapping[str, Any], source: Any) -> str:
     """Return a text that identifies a PostgreSQL database and is the same for all clients."""
     if not params and not isinstance(source, str):
-        # The database is unknown here, because only the user's function connects to it.
+        # The user gave only a function that opens connections, so the database is unknown. Use a random identity.
         return f"postgres:{secrets.token_hex(8)}"
     where = _where(params)
     hosts = [place.rpartition(":")[0] for place in where.split(",")]

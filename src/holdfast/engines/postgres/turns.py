@@ -30,10 +30,14 @@ _SIGNALS = {b"a": (model.ADMITTED,), b"b": (model.WANTED, model.ADMITTED)}
 
 
 class PostgresPool(ConnectionPool[PostgresConnection]):
-    """A pool of connections to PostgreSQL, from which a thread can also take a certain connection."""
+    """A pool of connections to PostgreSQL, from which a thread can also take one specific
+    connection rather than any idle one.
+    """
 
     def take_idle(self, connection: PostgresConnection) -> bool:
-        """Take a certain connection out of the pool. Return False if it is in use or was closed."""
+        """Take ``connection`` out of the pool for the caller's use. Return False if it is already
+        in use or has been closed.
+        """
         try:
             self.idle.remove(connection)
         except (ValueError, IndexError):
@@ -47,7 +51,10 @@ class PostgresPool(ConnectionPool[PostgresConnection]):
 
 
 def release_turn_lock(connection: PostgresConnection) -> Call:
-    """Return the SQL call that releases the advisory lock of a connection."""
+    """Return the SQL call that releases the "turn lock" of ``connection``, and mark that lock as released.
+
+    A turn lock is a PostgreSQL advisory lock on which the next client in a lock's queue waits.
+    """
     lock = connection.turn
     assert lock is not None
     connection.turn, connection.turn_is_over = None, False
@@ -55,7 +62,9 @@ def release_turn_lock(connection: PostgresConnection) -> Call:
 
 
 class TurnWait:
-    """A thread that waits for the advisory lock of the client ahead in a queue."""
+    """The state of one thread that waits for its turn at a lock, by blocking on a PostgreSQL advisory lock that the
+    client ahead of it in the queue holds.
+    """
 
     __slots__ = ("claim", "connection", "reader", "thread")
 
@@ -69,22 +78,31 @@ class TurnWait:
 
 
 class TurnWaits:
-    """Lets a thread of this client wait for a turn lock. It is the link's `SignalReading`."""
+    """The state with which one thread of a client waits on a "turn lock": a PostgreSQL advisory lock held by its
+    predecessor in a lock's queue.
+
+    This way a release wakes only the next client. The class implements the `SignalReading` protocol
+    for PostgreSQL connections.
+    """
 
     def __init__(self, pool: PostgresPool) -> None:
         self.deliver: Deliver = lambda signal: None
         self._pool = pool
-        # There is at most one turn. It is in a dictionary, because `setdefault` lets only one thread add it.
+        # This holds the wait for an advisory lock that is in progress, if any; only one thread may wait at a time. It
+        # is a dictionary because `setdefault` is atomic, so exactly one thread succeeds in adding its wait.
         self._turns: dict[str, TurnWait] = {}
         self._threads = threading.local()
-        self._reading = 0  # the thread that waits for a turn lock
-        # On these connections the server still waits, although the client does not any more.
+        # This is the id of the thread that is currently blocked in PostgreSQL, waiting for the advisory lock of the
+        # client ahead in a lock's queue.
+        self._reading = 0
+        # On these connections, PostgreSQL is still blocked waiting for an advisory lock, although the
+        # client has stopped waiting.
         self._busy: list[PostgresConnection] = []
         self._wake_receiver, self._wake_sender = socket.socketpair()
         self._wake_receiver.setblocking(False)
         self._wake_sender.setblocking(False)
 
-    # -- joining a queue
+    # The following methods are used when a thread joins the queue of a lock.
 
     def offer(self, call: Call, timeout_s: float) -> TurnWait | None:
         if self._turns or timeout_s < WAIT_S or not getattr(self._threads, "waits", False):
@@ -92,7 +110,9 @@ class TurnWaits:
         address, _, nowait, weight, _, capacity, channel, _, tied, *_ = call[1]
         if (nowait, weight, capacity, channel, tied) != (b"f", b"1", b"1", b"", b"f"):
             return None
-        if address is None or b":semaphore:" in address:  # the capacity of a semaphore may change
+        if address is None or b":semaphore:" in address:
+            # A semaphore's clients cannot wait on the advisory lock of the client ahead of them. That is true even with
+            # a capacity of 1, because the capacity may change.
             return None
         turn = TurnWait()
         return turn if self._turns.setdefault("", turn) is turn else None
@@ -101,7 +121,9 @@ class TurnWaits:
         address, claim, _, _, ttl, _, _, inbox, _, owner, payload = call[1]
         calls: list[Call] = [(ENTER_IN_TURN, (address, claim, ttl, inbox, owner, payload))]
         if connection.turn is not None:
-            # A session has one turn lock at a time. The claim of this one has ended, or will do without.
+            # A queued client holds a "turn lock", an advisory lock on which the next client in the queue blocks.
+            # Each connection holds only one at a time, so release the previous one first. Its lock request has
+            # ended, or can continue without it.
             calls.insert(0, release_turn_lock(connection))
         return connection.exchange(calls, timeout_s, last=(AWAIT_TURN, (address, b"%d" % (WAIT_S * 1000))))[-1]
 
@@ -123,7 +145,7 @@ class TurnWaits:
             if turn.connection is not None:
                 self._busy.append(turn.connection)
 
-    # -- leaving a queue
+    # The following methods are used when this client leaves a lock's queue.
 
     def take_holder(self, call: Call) -> PostgresConnection | None:
         claim = call[1][1]
@@ -143,7 +165,8 @@ class TurnWaits:
         connection.turn = None
         return PASS_ON, (*call[1], lock.queue, lock.token)
 
-    # -- waiting: the methods of `SignalReading`
+    # The next four methods implement `SignalReading`: a thread that waits for a lock receives its
+    # wake-up directly from PostgreSQL.
 
     def begin(self, reader: object) -> bool:
         self._threads.waits = True
@@ -175,7 +198,8 @@ class TurnWaits:
         if result is not None and turn is not None and connection is not None:
             turn.connection = None
             self._pool.give_back(connection)
-            # If the client has no lock yet, any other signal makes it ask the engine, which notifies it from then on.
+            # If the result does not say that the lock was granted, deliver `NUDGE`. The client then asks the engine for
+            # its status, and is woken by ordinary notifications from then on.
             for kind in _SIGNALS.get(_text(result), (model.NUDGE,)):
                 self.deliver(Signal(kind, turn.claim.decode()))
 
@@ -184,7 +208,8 @@ class TurnWaits:
             with contextlib.suppress(OSError):  # the socket's buffer is full, so the thread wakes anyway
                 self._wake_sender.send(b"\0")
 
-    # -- connections on which the server still waits
+    # The following methods handle connections on which the server is still waiting for an advisory lock, so that
+    # they cannot be reused yet.
 
     @property
     def is_busy(self) -> bool:
@@ -193,7 +218,8 @@ class TurnWaits:
     def collect(self) -> None:
         for connection in list(self._busy):
             if connection.late_result() is not None:
-                with contextlib.suppress(ValueError):  # another thread has done the same
+                # `remove` raises ValueError if another thread has already taken this connection off the list.
+                with contextlib.suppress(ValueError):
                     self._busy.remove(connection)
                     self._pool.give_back(connection)
 

@@ -24,7 +24,7 @@ T = TypeVar("T")
 class _RoundReplies:
     """The replies to a request that was sent to several Redis servers."""
 
-    # `done` is a future that ends when there are enough replies.
+    # The future `done` is resolved as soon as enough servers have replied.
 
     def __init__(self, round: QuorumRound, nodes: QuorumNodes) -> None:
         self.replies: list[Any] = [None if node in round.bodies else NOT_ASKED for node in range(nodes.size)]
@@ -51,7 +51,7 @@ class _RoundReplies:
 class AsyncQuorumLink:
     """One client's connections to the Redis servers of a quorum, shared by all tasks of an event loop."""
 
-    # A quorum consists of several independent Redis servers.
+    # The Redis servers are independent of each other, and a majority of them must agree to grant a lock.
 
     lifeline = None
 
@@ -63,12 +63,12 @@ class AsyncQuorumLink:
         self.inbox = secrets.token_hex(8)
         self._nodes = QuorumNodes(self._targets)
         self._connections = AsyncNodeConnections(self._nodes)
-        # Maps a claim's id to the lock that is held during each operation on the claim.
+        # Maps the id of a claim (an entry in a lock's queue) to a mutex that serializes the operations on that claim.
         self._claims: dict[str, asyncio.Lock] = {}
         self._subscribers = AsyncQuorumSubscribers(self._targets, self.inbox)
         self._closed = False
 
-    # -- calls
+    # The following methods run requests on the Redis servers of the quorum.
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
         return await self._call(request, asyncio.get_running_loop().time() + timeout_s)
@@ -93,7 +93,10 @@ class AsyncQuorumLink:
             async with asyncio.timeout_at(until):
                 await lock.acquire()
         except TimeoutError:
-            raise OutcomeUnknown("an earlier request for the same claim is still running") from None
+            raise OutcomeUnknown(
+                "this request timed out before it was sent, because an earlier request for the same attempt "
+                "to acquire the lock is still running"
+            ) from None
         try:
             return request.parse(await self._run(start, until))
         finally:
@@ -154,7 +157,7 @@ class AsyncQuorumLink:
             received.end()
         return received.replies
 
-    # -- signals
+    # The following methods subscribe to the servers' notifications about locks.
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._closed:
@@ -162,12 +165,12 @@ class AsyncQuorumLink:
         return await self._subscribers.listen(deliver, resync, timeout_s)
 
     async def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
-        raise Unsupported("the quorum engine has no groups, so their changes cannot be watched")
+        raise Unsupported(
+            "the quorum engine has no groups (lists of live processes), so changes of membership cannot be watched"
+        )
 
     async def unwatch(self, turnstile: Turnstile) -> None:
         return
-
-    # -- closing
 
     async def close(self) -> None:
         self._closed = True

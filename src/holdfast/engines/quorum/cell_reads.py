@@ -34,13 +34,18 @@ failed."""
 
 
 def read(size: int, keys: bytes, wanted: Sequence[str] | None, with_value: bool = True) -> Operation[CellSnapshot]:
-    """Read a cell (a stored value with a dict of entries) from a majority of the Redis servers that keep it."""
+    """Read a cell (a stored value with keyed entries) from a majority of the ``size`` Redis servers that keep it.
+
+    ``keys`` holds the cell's Redis keys, already encoded. With ``with_value=False``, the value is left out.
+    """
     # `wanted` has the keys of the entries to read; None means all.
     args = [b"all"] if wanted is None else [b"keys", *(key.encode() for key in wanted)]
     body = cells.call_of(scripts.READ, keys, [b"1" if with_value else b"0", *args])
 
     def agreed(replies: Replies) -> list[int]:
-        """Return the servers that store the same version of a cell, or an empty list if they are no majority."""
+        """Return the indexes of a majority of servers whose ``replies`` report the same version of a stored value.
+        Return an empty list if there is no such majority.
+        """
         counts = Counter(map(_age_key, _known(replies).values()))
         for stamp, count in counts.items():
             if count >= majority(size):
@@ -66,7 +71,7 @@ def read(size: int, keys: bytes, wanted: Sequence[str] | None, with_value: bool 
         has = [node for node, reply in known.items() if _age_key(reply) == _age_key(newest)]
         if newest[5] or (yield from _write_back(size, keys, has, cells.stamp_of(newest[1:5]))):
             return _snapshot(newest, fenced)
-    raise Unavailable("the cell is being opened by another client; try again")
+    raise Unavailable("the cell could not be read, because it is being opened by another client for writing; try again")
 
 
 def _known(replies: Replies) -> dict[int, Sequence[Any]]:
@@ -75,7 +80,8 @@ def _known(replies: Replies) -> dict[int, Sequence[Any]]:
 
 def _age_key(reply: Sequence[Any]) -> tuple[int, int, int, int, bytes]:
     at, within, version, op = cells.stamp_of(reply[1:5])
-    # reply[5] is 1 after a deletion. So of two replies with the same version, the one with the deletion is newer.
+    # reply[5] is 1 if the value was deleted, else 0. So of two replies with the same version, the
+    # deletion sorts as the newer one.
     return at, within, version, reply[5], op
 
 
@@ -89,8 +95,13 @@ def _snapshot(reply: Sequence[Any], fenced: Sequence[Any]) -> CellSnapshot:
 
 
 def _write_back(size: int, keys: bytes, has: Sequence[int], stamp: cells.Stamp) -> Operation[bool]:
-    """Copy the newest version of a cell (a stored value) to more nodes, until a majority has it."""
-    # Return whether that succeeded.
+    """Copy the newest content of a cell (a replicated value) to more nodes during a quorum read, so that a majority of
+    the ``size`` nodes has it.
+
+    ``has`` lists the nodes that already have this content, ``stamp`` is its version stamp, and ``keys``
+    are the cell's Redis keys.
+    """
+    # Return whether a majority of the nodes has this content afterwards.
     content = yield from cells.content_of(size, keys, has, stamp)
     if content is None:
         return False

@@ -63,12 +63,16 @@ def _script(body: str) -> Script:
     return Script(LAYOUT_LINE, NODE, _CELL, body)
 
 
-# Each script reads or writes a cell (a stored value) on one Redis server. Before the arguments that a comment names, a
-# script gets the permission to write: turnstile, token, claim, opening.
+# Each script below runs on one Redis server, and reads or writes a cell (a value that only a lock's holder
+# may write). The first four arguments always identify the writer: the lock's address, the fencing token, the
+# id of the lock request, and how many times that holder has opened the cell. The comment on each script
+# lists only its other arguments.
 
-# Get the permission to write the cell. Returns {outcome, token, at, in, version, op, stands, value}. The outcome is 1
-# for success, 0 if somebody has a newer permission, 2 if the cell belongs to another turnstile, whose name is then in
-# place of the value.
+# This script opens a cell (a stored value) for a new lock holder: it raises the cell's fencing token, so that
+# earlier holders can no longer write. It returns {outcome, token, at, in, version, op, stands, value}. `outcome` is
+# 1 on success, and 0 if a later holder has already opened the cell. It is 2 if the cell belongs to another lock,
+# whose name then replaces `value`. `at`, `in`, `version` and `op` identify the last write. `stands` is 0 if this
+# server may have lost the cell.
 RAISE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return {2, token, at, within, version, '', 1, turnstile} end
 local accepted = same or newer()
@@ -77,8 +81,9 @@ return {accepted and 1 or 0, accepted and ARGV[2] or token, at, within, version,
   accepted and value()}
 """)
 
-# Confirm the newest content with a new version. Arguments: the stamp that the content should have (at, in, version,
-# op), and the new version. Returns 1 if the content has the new version.
+# This script gives a cell (a stored value) a new version number, provided that this node has the expected content. The
+# arguments are four fields that identify the write which produced that content (`at`, `in`, `version` and `op`), and
+# then the new version. It returns 1 if the content now has the new version.
 COMMIT = _script(r"""
 if not same then return 0 end
 if at == ARGV[2] and within == ARGV[4] then return 1 end
@@ -88,15 +93,17 @@ call('HDEL', meta, 'op', 'applied')
 return 1
 """)
 
-# Return the whole cell: {at, in, version, op, applied, whether it has a value, value, turnstile, token, claim, opening,
-# entries}.
+# This script returns everything that one server stores for a cell (a value guarded by a lock). The reply is the list
+# {at, in, version, op, applied, whether it has a value, value, turnstile, token, claim, opening, entries}. `at` to
+# `applied` describe the last write, and `turnstile` to `opening` identify the lock holder that may write.
 DUMP = _script(r"""
 local content = value()
 return {at, within, version, op or '', applied or '', content and 1 or 0, content or '',
   turnstile or '', token or '0', claim or '', opening or '0', call('HGETALL', entries)}
 """)
 
-# Replace the cell by a copy from another server. Arguments: version, value, whether it has one, op, applied, entries.
+# Overwrite the cell (a stored value) on this server with a copy from another server. Arguments: the version, the value,
+# whether there is a value, the id of the last write, which of that write's changes took effect, and the keyed entries.
 # Returns 1 if this server has the copy afterwards.
 RESTORE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return 0 end
@@ -105,9 +112,10 @@ if at == ARGV[2] and within == ARGV[4] and tonumber(version) >= tonumber(ARGV[5]
 return copy(ARGV[2], ARGV[4], 5)
 """)
 
-# Copy content from another server during a read. Arguments: the token and the opening of the client that wrote the
-# content, then the arguments of RESTORE. Returns 1 if this server has the copy afterwards. It refuses the copy if
-# another client has opened the cell since, because that client may have chosen other content.
+# This script does read repair: it stores a copy of a cell (a value that only a lock's holder may write) that was read
+# from another server. Its arguments are the fencing token and the writer's count of opens at the time of the write,
+# followed by the arguments of RESTORE. It returns 1 if this server has the copy afterwards. It refuses the copy if
+# another client has since opened the cell for writing, because that client may have chosen different content.
 WRITE_BACK = _script(r"""
 local function later(token, opening)
   local ahead = tonumber(token) - tonumber(ARGV[5])
@@ -123,9 +131,10 @@ if not stands or later(at, within) or (token and later(token, opening)) then ret
 return copy(ARGV[5], ARGV[6], 7)
 """)
 
-# Write the cell. Arguments: version, op, whether there is a value, value, changes. Returns {outcome, token, version,
-# applied}. The outcome is 1 if the cell was written, 0 if another client may write it now, 3 if this server has missed
-# an earlier write.
+# This script writes a cell (a value that only a lock's holder may write). Arguments: the expected version, the id of
+# this write, whether there is a value, the value, and the changes to entries. Returns {outcome, token, version, which
+# changes were applied}. The outcome is 1 if the cell was written, 0 if the permission to write has passed to another
+# client, and 3 if this server has missed an earlier write.
 PUT = _script(r"""
 if not same then
   local missed_it = not dropped and (not turnstile or turnstile == ARGV[1]) and newer()
@@ -153,8 +162,11 @@ call('HSET', meta, 'op', ARGV[6], 'applied', applied)
 return {1, token, tostring(version), applied}
 """)
 
-# Read the cell. Arguments, without a permission: whether the value is wanted; 'all', or 'keys' and the keys of the
-# wanted entries. Returns {stands, at, in, version, op, dropped, token, claim, value, entries}.
+# This script reads a cell (a stored value with key-value entries). Unlike the scripts that write, it has no arguments
+# that identify a writer. The first argument says whether to return the value. The rest are either 'all', or 'keys' and
+# the keys of the entries to return. It returns {stands, at, in, version, op, dropped, token, claim, value, entries}.
+# `stands` is 0 if this server may have lost the cell, `at` to `op` identify the last write, and `token` and `claim`
+# identify who may write now.
 READ = Script(
     LAYOUT_LINE,
     NODE,
@@ -177,8 +189,8 @@ return {stands and 1 or 0, at, within, version, op or '', dropped and 1 or 0, to
 """,
 )
 
-# Delete the cell, and return whether there was one. Its version is kept for a day, so that a server that missed the
-# deletion cannot bring the content back.
+# This script deletes a cell (a value that only a lock's holder may write), and returns whether it existed. The cell's
+# version is kept for a day, so that a server that missed the deletion cannot bring the content back.
 DROP = _script(r"""
 if not found[5] and not token then return 0 end
 call('DEL', meta, entries)

@@ -56,18 +56,23 @@ class CellPut(NamedTuple):
 
 
 def call_of(script: Script, keys: bytes, args: Sequence[bytes]) -> ScriptCall:
-    """Return the call of a Lua script that reads or writes a cell (a stored value)."""
+    """Build the Redis command that runs ``script``, a Lua script that reads or writes a cell (a stored value).
+
+    ``keys`` contains the script's four keys, already encoded in the Redis protocol.
+    """
     return ScriptCall(script, 5 + len(args), bulk("4") + keys + b"".join(map(bulk, args)))
 
 
 def fence_of(fence: Fence) -> list[bytes]:
-    """Encode the permission to write a cell (a stored value) as arguments of a Lua script."""
+    """Encode a `Fence`, a client's permission to write a cell (a stored value), as arguments for a Redis Lua script."""
     return [fence.turnstile.encode(), b"%d" % fence.token, fence.claim.encode(), b"%d" % fence.opening]
 
 
 def check(replies: Replies, what: str) -> None:
-    """Raise an exception if too few Redis servers have replied, or if one may lose confirmed writes."""
-    # `what` is the name of the operation in the message.
+    """Check the Redis servers' ``replies`` to a quorum operation. Raise an exception if fewer than a majority have
+    replied, or if a server does not sync to disk and so may lose acknowledged writes.
+    """
+    # `what` names the operation, for use in the error message.
     _check_synced(replies)
     check_majority(what, replies)
 
@@ -75,8 +80,9 @@ def check(replies: Replies, what: str) -> None:
 def _check_synced(replies: Replies) -> None:
     if b"U" in replies:
         raise Unsupported(
-            "cells need nodes that write to disk before they answer: set appendonly yes, appendfsync always and "
-            "no-appendfsync-on-rewrite no on each node, and allow holdfast's user to read these settings (+config|get)"
+            "cells (lock-protected values) need Redis nodes that write to disk before they answer: set "
+            "appendonly yes, appendfsync always and no-appendfsync-on-rewrite no on each node, and allow "
+            "holdfast's user to read these settings (+config|get)"
         )
 
 
@@ -84,13 +90,16 @@ def _nodes_with(replies: Replies, outcome: int) -> list[int]:
     return [node for node, reply in enumerate(replies) if parts(reply)[:1] == [outcome]]
 
 
-# -- opening
+# The following code opens a cell (a stored value), which gives one client the sole right to write to it.
 
 
 class OpeningChoice:
-    """The newest version of a cell (a stored value), as a client has found it before writing."""
+    """A record of which copy of a replicated value (a cell) a client chose as the newest when it opened the value for
+    writing. It has the version stamp and the content of that copy.
+    """
 
-    # A repeated request uses the same version again.
+    # A retried request to open the cell must choose the same version as the first attempt, because some servers may
+    # have stored that version already.
 
     __slots__ = ("content", "newest")
 
@@ -100,8 +109,14 @@ class OpeningChoice:
 
 
 def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Operation[CellReply]:
-    """Get the right to write to a cell (a stored value), and return the cell's value."""
-    # Clients that opened the cell earlier can no longer write to it.
+    """Open a cell (a value that only a lock's holder may write) for writing on a majority of the ``size`` Redis
+    servers, and return a reply with its value.
+
+    ``keys`` are the cell's encoded Redis keys, and ``fence`` carries the fencing token of the caller's lease.
+    ``choice`` remembers across retries which version of the cell was chosen as the newest.
+    """
+    # `fence` is stored with the cell on a majority of the servers. From then on, these servers refuse writes from
+    # clients that opened the cell earlier.
 
     def raised(replies: Replies) -> list[int]:
         return [node for node in _nodes_with(replies, 1) if replies[node][6] == 1]
@@ -129,7 +144,8 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Op
     if begun := newest[:2] == (fence.token, fence.opening):
         version = newest[2]
     else:
-        # Some nodes may have stored the first choice already, so a repeated request must choose the same content.
+        # On a retry, keep the content that the first attempt chose as the newest, because it may already have
+        # been copied to some nodes.
         newest = choice.newest = choice.newest or newest
         version = newest[2] + 1
     has = [node for node, stamp in stamps.items() if stamp == newest]
@@ -138,7 +154,10 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Op
         if lacks and choice.content is None:
             choice.content = yield from content_of(size, keys, has, newest)
             if choice.content is None:
-                raise Unavailable("the nodes with the newest content of the cell do not answer any more; try again")
+                raise Unavailable(
+                    "cannot open the cell (a stored value) for writing: the Redis servers that have its "
+                    "newest content no longer answer; try again"
+                )
         yield from _commit(size, keys, fence, newest, version, lacks, choice.content)
     value: bytes | None = replies[has[0]][7] if has else choice.content and choice.content.value
     return CellReply(True, version, fence.token, value, (), False, fence.turnstile)
@@ -146,7 +165,7 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Op
 
 def stamp_of(parts: Sequence[bytes]) -> Stamp:
     """Decode the version of a cell (a stored value) from a script's reply."""
-    # The result is a stamp, by which versions are sorted.
+    # The result is a tuple (a `Stamp`) that compares higher for newer versions.
     at, within, version, op = parts
     return int(at), int(within), int(version), op
 
@@ -154,8 +173,10 @@ def stamp_of(parts: Sequence[bytes]) -> Stamp:
 def _commit(
     size: int, keys: bytes, fence: Fence, newest: Stamp, version: int, lacks: Sequence[int], content: CellContent | None
 ) -> Operation[None]:
-    """Store the newest version of a cell (a stored value) on a majority of the nodes, before a new holder writes it."""
-    # The nodes in `lacks` have an older version. They get `content`, a copy of the whole cell.
+    """Finish opening a cell (a stored value) for a new lock holder: make sure that a majority of the ``size`` Redis
+    servers store its newest content, identified by ``newest``, under the holder's ``fence``.
+    """
+    # `lacks` lists the servers whose copy of the cell is outdated. They are sent `content`, a complete up-to-date copy.
     at, within, before, op = newest
     commit = call_of(scripts.COMMIT, keys, [*fence_of(fence), b"%d" % at, b"%d" % within, b"%d" % before, op,
                                           b"%d" % version])  # fmt: skip
@@ -167,12 +188,15 @@ def _commit(
     replies = yield QuorumRound(bodies, is_acknowledged)
     if count_acks(replies) < majority(size):
         if count_answers(replies) >= majority(size):
-            raise OutcomeUnknown("another client has opened the cell at the same time")
+            raise OutcomeUnknown(
+                "this client's write access to a stored value (cell) was not confirmed by a majority of the "
+                "Redis servers, because another client has opened the cell at the same time"
+            )
         raise _partly(replies, count_acks(replies)) or majority_error("open", replies)
 
 
 class CellContent(NamedTuple):
-    """The content of a cell (a stored value with entries) on one Redis server."""
+    """One Redis server's copy of a cell (a stored value with entries), with its version and who may write to it."""
 
     stamp: Stamp
     applied: bytes
@@ -190,15 +214,19 @@ class CellContent(NamedTuple):
         return cls(stamp_of(dump[:4]), applied, value if has_value else None, fence, entries)
 
     def body(self, *, op: bool) -> list[bytes]:
-        """Encode the content of a cell (a stored value) as arguments of a Lua script."""
-        # With `op`, the id of the last write is included.
+        """Encode this copy of a cell (a stored value with key-value entries) as arguments for the Lua script that
+        writes it to another Redis server.
+        """
+        # If `op` is true, the arguments include the id of the last write to the cell.
         last = (self.stamp[3], self.applied) if op else (b"", b"")
         return [self.value or b"", b"0" if self.value is None else b"1", *last, *self.entries]
 
 
 def content_of(size: int, keys: bytes, has: Sequence[int], stamp: Stamp) -> Operation[CellContent | None]:
-    """Return the content of a cell (a stored value) in a certain version, or None if no server has that version."""
-    # `stamp` identifies the version. `has` are the nodes that had this version a moment ago.
+    """Fetch the version ``stamp`` of a cell (a stored value) from the Redis servers listed in ``has``. Return its
+    content, or None if none of them still has that version.
+    """
+    # `stamp` identifies the wanted version. `has` lists the servers to ask, which had that version a moment ago.
 
     def copies(replies: Replies) -> list[CellContent]:
         return [one for reply in replies if parts(reply) and (one := CellContent.of(parts(reply))).stamp == stamp]
@@ -210,13 +238,14 @@ def content_of(size: int, keys: bytes, has: Sequence[int], stamp: Stamp) -> Oper
     return next(iter(copies(replies)), None)
 
 
-# -- writing
+# The following code writes to a cell (a lock-protected value) on a majority of the servers.
 
 
 def put(size: int, keys: bytes, put: CellPut) -> Operation[CellReply]:
-    """Write a cell (a stored value) on a majority of the Redis servers.
+    """Write to a cell (a stored value that is replicated on ``size`` Redis servers), and return the result.
 
-    Raises `OutcomeUnknown` if only some servers have stored the write.
+    ``put`` describes the write, and ``keys`` holds the cell's encoded Redis keys. The write succeeds once a majority of
+    the servers has stored it. Raises `OutcomeUnknown` if some have stored it, but not a majority.
     """
     args = [*fence_of(put.fence), b"%d" % put.version, put.op_id.encode()]
     args += (b"0" if put.value is None else b"1", put.value or b"")
@@ -254,7 +283,9 @@ def put(size: int, keys: bytes, put: CellPut) -> Operation[CellReply]:
 
 
 def _partly(replies: Replies, done: int) -> OutcomeUnknown | None:
-    """Return the error for a write that too few servers have stored, or None if no server has stored it."""
+    """Return an `OutcomeUnknown` error for a write that only ``done`` servers, less than a majority, have stored.
+    Return None if ``done`` is 0.
+    """
     why = f"{done} of {len(replies)} nodes have stored the write, which is no majority"
     return OutcomeUnknown(why) if done else None
 
@@ -262,8 +293,11 @@ def _partly(replies: Replies, done: int) -> OutcomeUnknown | None:
 def _catch_up(
     size: int, keys: bytes, put: CellPut, version: int, done: Sequence[int], behind: Sequence[int]
 ) -> Operation[list[int]]:
-    """Copy a cell (a stored value) to Redis servers that have missed an earlier write."""
-    # Return the nodes that have stored the copy.
+    """Copy a cell (a replicated value) from the Redis servers in ``done``, which have applied the write ``put``, to
+    those in ``behind``, which have missed an earlier write.
+    """
+    # Return the servers in `behind` that have confirmed storing the copy. The copy is read from
+    # one of the servers in `done`.
     fence = put.fence
     content = yield from content_of(size, keys, done, (fence.token, fence.opening, version, put.op_id.encode()))
     if content is None:
@@ -274,15 +308,14 @@ def _catch_up(
     return [node for node in behind if acks[node] == 1]
 
 
-# -- dropping
-
-
 def _refused_or_complete(replies: Replies) -> bool:
     return b"U" in replies or None not in replies
 
 
 def drop(size: int, keys: bytes) -> Operation[bool]:
-    """Delete a cell (a stored value) on all Redis servers that can be reached. Return whether it existed."""
+    """Delete the cell (a lock-protected value) with the Redis ``keys`` on all of the ``size`` servers that can be
+    reached. Return whether it existed.
+    """
     body = call_of(scripts.DROP, keys, NO_FENCE)
     replies = yield QuorumRound(everywhere(size, body), _refused_or_complete)
     check(replies, "drop")

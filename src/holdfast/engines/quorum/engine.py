@@ -60,8 +60,8 @@ _TOMBSTONE_MS = bulk(b"%d" % (TOMBSTONE_S * 1000))
 class QuorumOperation(Generic[T]):
     """An operation on several Redis servers, of which a majority must agree."""
 
-    # `start` returns a generator that yields the requests. Only one operation at a time runs for the same `claim_id`,
-    # because one could undo what another did.
+    # `start` returns a generator that yields the requests to send. Operations on the same lock request (`claim_id`) run
+    # one at a time, because one could undo the work of another.
 
     __slots__ = ("claim_id", "start")
 
@@ -86,8 +86,8 @@ class QuorumEngine:
         self.identity = f"quorum:{','.join(sorted(target.identity for target in self.targets))}#{namespace}"
         self._namespace = namespace
         self._attempts = itertools.count(1)
-        self._waiting: set[str] = set()  # ids of claims that wait for a lock
-        self._tokens: dict[str, int] = {}  # maps a claim's id to the fencing token of the claim
+        self._waiting: set[str] = set()  # the ids of this client's lock requests that are still waiting
+        self._tokens: dict[str, int] = {}  # maps the id of a lock request to the fencing token that it was granted
 
     def blocking_link(self) -> BlockingLink:
         return QuorumLink(self.targets)
@@ -95,14 +95,16 @@ class QuorumEngine:
     def async_link(self) -> AsyncLink:
         return AsyncQuorumLink(targets_at(self._url, asynchronous=True))
 
-    # -- requests: turnstiles
+    # The following methods build the requests that acquire, renew, release and inspect locks.
 
     def ping(self) -> Request[None]:
         return _request("ping", lambda nodes: run_on_majority("ping", nodes.size, READMISSION.state))
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
         if turnstile.capacity != 1 or claim.weight != 1:
-            raise Unsupported(f"the quorum engine has exclusive locks only, and {turnstile.address} is not one")
+            raise Unsupported(
+                f"the quorum engine supports exclusive locks only, and {turnstile.address} is not an exclusive lock"
+            )
         return _request("enter", lambda nodes: self._take(nodes, turnstile, claim, waits=not nowait), claim_id=claim.id)
 
     def _take(self, nodes: QuorumNodes, turnstile: Turnstile, claim: Claim, *, waits: bool) -> Operation[ClaimStatus]:
@@ -155,7 +157,7 @@ class QuorumEngine:
 
     def _try_again(self, turnstile: Turnstile, claim: Claim) -> Request[dict[str, ClaimStatus]]:
         def start(nodes: QuorumNodes) -> Operation[dict[str, ClaimStatus]]:
-            if claim.id not in self._waiting:  # the claim has got the lock or left the queue meanwhile
+            if claim.id not in self._waiting:  # the request was granted or withdrawn in the meantime
                 return (yield from self._renew(nodes, batch=[(turnstile, claim)]))
             status = yield from self._take(nodes, turnstile, claim, waits=True)
             if status.state is State.TOMBSTONED:
@@ -168,7 +170,7 @@ class QuorumEngine:
         body = ScriptCall(scripts.LOOK, 6, bulk("5") + NODE_KEYS + self._base_keys(turnstile))
         return _request("look", lambda nodes: listing.look(nodes.size, turnstile, body))
 
-    # -- requests: cells
+    # The following methods build the requests for cells (values that only a lock's holder may write).
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         choice = cells.OpeningChoice()
@@ -186,7 +188,7 @@ class QuorumEngine:
     def drop(self, cell: str) -> Request[bool]:
         return _request("drop", lambda nodes: cells.drop(nodes.size, self._cell(cell)))
 
-    # -- keys
+    # The following helper methods build the Redis keys for locks and stored values.
 
     def _attempt(self, turnstile: Turnstile, claim: Claim, number: int, waits: bool) -> _ClaimAttempt:
         return _ClaimAttempt(self._keys(turnstile, claim.id), claim, self._shard(turnstile), number, waits)
@@ -208,7 +210,8 @@ class QuorumEngine:
     def _shard(self, turnstile: Turnstile) -> bytes:
         return bulk(b"%d" % (zlib.crc32(f"{self._namespace}:{turnstile.address}".encode()) % SHARDS))
 
-    # Methods with lists in their signature come before this line: below it, `list` is the method and not the type.
+    # Methods whose annotations use the built-in `list` must be defined above this line, because the method `list` below
+    # shadows it in the class body.
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
         space = f"{CHANNELS}quorum:{listing.quote(self._namespace)}:"
@@ -220,7 +223,7 @@ class QuorumEngine:
 
 
 class _ClaimAttempt:
-    """The requests to several Redis servers for one attempt to acquire a lock."""
+    """The Lua script calls that one attempt to acquire a lock sends to the Redis servers of a quorum."""
 
     def __init__(self, keys: bytes, claim: Claim, shard: bytes, number: int, waits: bool) -> None:
         self._rest = b"".join((

@@ -16,7 +16,8 @@ from .nodes import NODE_KEYS
 
 NEEDS = (*needed_commands(CHANNEL), ("INFO",), ("CONFIG", "GET", "*append*"))
 
-# This call only measures response times. It has a wrong process id at its end, so the node refuses it.
+# This script call is used only to measure response times. Each script expects the ID of the Redis process as its last
+# argument. This call deliberately passes something else, so the script returns without doing anything.
 CALL = ScriptCall(
     scripts.SCAN, 7, bulk("2") + NODE_KEYS + b"".join(map(bulk, ("0", "", "0", "holdfast doctor")))
 ).by_sha()

@@ -27,15 +27,17 @@ MAX_CONNECTIONS = 16
 
 
 class OneAtATime:
-    """Prevents that two threads work on the same attempt to acquire a lock at the same time."""
+    """A guard that lets only one thread at a time send requests for the same attempt to acquire a lock."""
 
     def __init__(self) -> None:
         self._running: set[str] = set()
         self._changed = threading.Condition()
 
     def enter(self, claim_id: str, timeout_s: float) -> bool:
-        """Wait until no other thread works on the same attempt to acquire a lock."""
-        # `claim_id` identifies the attempt. Return False if that takes longer than `timeout_s` seconds.
+        """Wait until no other thread is running an operation for the lock request ``claim_id``, then
+        reserve it for this thread.
+        """
+        # Return False if another thread's operation is still running after `timeout_s` seconds.
         with self._changed:
             if not self._changed.wait_for(lambda: claim_id not in self._running, timeout_s):
                 return False
@@ -51,7 +53,7 @@ class OneAtATime:
 class QuorumLink:
     """One client's connections to the Redis servers of a quorum, shared by all threads of a process."""
 
-    # A quorum consists of several independent Redis servers.
+    # The quorum is a set of independent Redis servers, a majority of which must agree to grant a lock.
 
     lifeline = None
 
@@ -65,8 +67,6 @@ class QuorumLink:
         self._pool = ConnectionPool(MAX_CONNECTIONS, lambda timeout_s: NodeConnections(nodes), "the quorum's nodes")
         self._claims = OneAtATime()
         self._subscribers = QuorumSubscribers(self._targets, self.inbox)
-
-    # -- calls
 
     def call(self, request: Request[T], timeout_s: float) -> T:
         return self._call(request, monotonic() + timeout_s)
@@ -86,7 +86,10 @@ class QuorumLink:
         if not claim_id:
             return request.parse(self._run(start, until, waits))
         if not self._claims.enter(claim_id, max(0.0, until - monotonic())):
-            raise OutcomeUnknown("an earlier request for the same claim is still running")
+            raise OutcomeUnknown(
+                "this request was not sent, because an earlier request for the same attempt to acquire the lock "
+                "is still running"
+            )
         try:
             return request.parse(self._run(start, until, waits))
         finally:
@@ -130,7 +133,9 @@ class QuorumLink:
                 return
 
     def _exchange(self, connections: NodeConnections[int], round: QuorumRound, until: float) -> list[Any]:
-        """Send requests to several Redis servers. Return each server's reply, or None if the reply is missing."""
+        """Send the requests of ``round`` to their Redis servers in parallel, and wait until enough have replied or the
+        deadline ``until`` has passed. Return each server's reply, or None for one that has not replied.
+        """
         nodes = self._nodes
         replies: list[Any] = [None if node in round.bodies else NOT_ASKED for node in range(nodes.size)]
         for node, body in round.bodies.items():
@@ -146,7 +151,7 @@ class QuorumLink:
         connections.end_round()
         return replies
 
-    # -- signals
+    # The following methods subscribe to notifications about locks.
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._pool.closed:
@@ -154,12 +159,12 @@ class QuorumLink:
         return self._subscribers.listen(deliver, resync, timeout_s)
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
-        raise Unsupported("the quorum engine has no groups, so their changes cannot be watched")
+        raise Unsupported(
+            "the quorum engine has no groups (lists of live processes), so changes of membership cannot be watched"
+        )
 
     def unwatch(self, turnstile: Turnstile) -> None:
         return
-
-    # -- closing
 
     def close(self) -> None:
         self._pool.close()

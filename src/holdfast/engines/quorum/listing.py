@@ -90,8 +90,8 @@ def list_page(
     nodes: QuorumNodes, space: str, prefix: str, start: str, keys_of: Callable[[Turnstile], bytes]
 ) -> Operation[Page]:
     """Return one page of the locks in use whose name starts with ``prefix``."""
-    # `start` is '' for the first page, and for each other page the attribute `next` of the page before it.
-    # Another listing may replace the attribute meanwhile, so keep the names in a variable.
+    # `start` is '' for the first page, and otherwise the `next` attribute of the previous page. `nodes.listed` caches
+    # the names of all locks between pages. Keep it in a local variable, because a concurrent listing may replace it.
     names = nodes.listed
     if not start or not names:
         names = yield from _names(nodes.size, space, "")

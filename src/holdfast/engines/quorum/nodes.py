@@ -64,15 +64,20 @@ def targets_at(url: str, *, asynchronous: bool) -> list[RedisTarget]:
     addresses = [target.where for target in targets]
     for address in addresses:
         if addresses.count(address) > 1:
-            raise Misuse(f"{address} is named twice: each node of a quorum is a server of its own")
+            raise Misuse(
+                f"the server {address} is named twice in the URL: each node of a quorum must be a different server"
+            )
     return targets
 
 
 def warn_if_even(count: int) -> None:
-    """Warn the user if the number of Redis servers is even, because the last one adds no safety."""
+    """Warn if the quorum has an even number of Redis servers, since it then tolerates no more failures
+    than with one server fewer.
+    """
     if count % 2 == 0:
         warnings.warn(
-            f"a quorum of {count} nodes survives no more losses than one of {count - 1}: name an odd number of hosts",
+            f"a quorum of {count} nodes tolerates no more server failures than one of {count - 1} nodes: list "
+            "an odd number of hosts in the URL",
             stacklevel=2,
         )
 
@@ -101,7 +106,9 @@ class QuorumNode:
         return self._now() >= self._connect_at
 
     def connected(self, identity: ServerIdentity) -> None:
-        """Record that a connection to this server was opened."""
+        """Record that a connection to this Redis server was opened, and reset its count of failures. ``identity``
+        identifies the server process that answered.
+        """
         if self._failures:
             log.info("the quorum's node at %s is up again", self.target.where)
         self.identity, self._failures, self._connect_at = identity, 0, 0.0
@@ -135,14 +142,15 @@ class QuorumNodes(NodeGroup[int]):
         self.majority = majority(self.size)
         self.targets = dict(enumerate(targets))
         self.generations = dict.fromkeys(range(self.size), 0)
-        # Whether a majority of the nodes has answered. From then on, a node with wrong settings only counts as down.
+        # Whether a majority of the nodes has ever answered. Once it has, a misconfigured node is treated as being down
+        # instead of causing an error.
         self.has_served = False
         self.announced_ms = 0.0
         self.any_sits_out = False
-        self.listed: list[str] = []  # all names of a listing that is read page by page
+        self.listed: list[str] = []  # caches all lock names between the pages of a listing
         self._readmit_at = 0.0
 
-    # -- connections
+    # The following methods are hooks for the code that manages the connections to the Redis servers.
 
     def script_suffix(self, identity: ServerIdentity) -> Sequence[bytes]:
         if not identity.is_synced:
@@ -153,15 +161,15 @@ class QuorumNodes(NodeGroup[int]):
         return request.script in MUST_RUN
 
     def connected(self, node: int, identity: ServerIdentity) -> None:
-        """Record that a connection to a server was opened.
+        """Record that a connection to the Redis server with the index ``node`` was opened.
 
-        Raises an error if the same server has another address in the URL.
+        Raises `DuplicateNode` if ``identity`` shows that another address in the quorum's URL leads to the same server.
         """
         for number, other in enumerate(self.all):
             if number != node and other.identity is not None and other.identity.run_id == identity.run_id:
                 raise DuplicateNode(
-                    f"{other.target.where} and {self.all[node].target.where} are the same server; "
-                    "each node of a quorum is a server of its own"
+                    f"{other.target.where} and {self.all[node].target.where} are the same server; each node "
+                    "of a quorum must be a separate server"
                 )
         self.all[node].connected(identity)
 
@@ -178,13 +186,17 @@ class QuorumNodes(NodeGroup[int]):
         self.all[node].failed(error)
 
     def connect_until(self, connected: int, connecting: Collection[int], started: float, until: float) -> float:
-        """Return until when a request should wait for connections to more servers."""
-        # `connected` is the number of connected nodes, and `connecting` has the nodes to which a connection is being
-        # opened. The call began at `started`.
+        """Return the time until which a request should wait for pending connections to the quorum's servers before
+        it goes ahead without them.
+        """
+        # `connected` is the number of nodes that are connected, and `connecting` lists those to which a connection is
+        # being opened. `started` is the time at which the request began, and `until` is its deadline.
         if connected < self.majority:
             return until
         if self.has_served and all(self.all[node].is_down for node in connecting):
-            return started  # do not wait for nodes that were down before this call
+            # A majority of the servers is connected. Do not wait for the others, since they were
+            # already down before this request.
+            return started
         return min(until, started + (GRACE_S if self.has_served else FIRST_GRACE_S))
 
     def parse(self, reply: Any) -> Any:
@@ -197,14 +209,16 @@ class QuorumNodes(NodeGroup[int]):
             return other_layout("a node of this quorum", reply[2:].decode(), LAYOUT)
         return reply
 
-    # -- nodes that have lost their data
+    # The following methods bring a Redis server that has lost its data back into the quorum.
 
     def with_readmission(
         self, start: Callable[[QuorumNodes], Operation[T]], is_late: Callable[[], bool]
     ) -> Operation[T]:
-        """Run an operation on several Redis servers.
+        """Run the quorum operation that ``start`` creates, and return its result.
 
-        If it fails because some have lost their data, restore them and repeat it.
+        A Redis server that has lost its data does not count towards a majority until it is readmitted to the quorum.
+        Any readmission that is due is done first. If the operation fails and another readmission has become due, do
+        that one too and retry once, unless ``is_late()`` is true.
         """
         if self._may_readmit():
             yield from self.readmit()
@@ -217,7 +231,8 @@ class QuorumNodes(NodeGroup[int]):
         yield from self.readmit()
         outcome = yield from start(self)
         if may_be_done and isinstance(outcome, CellReply) and not outcome.accepted:
-            # The node refused the second attempt, but may have executed the first one.
+            # The repeated request was refused, but the first attempt may have been executed, so
+            # mark the reply as uncertain.
             return cast(T, outcome._replace(unsure=True))
         return outcome
 
@@ -225,9 +240,9 @@ class QuorumNodes(NodeGroup[int]):
         return self.any_sits_out and self.now() >= self._readmit_at
 
     def readmit(self) -> Operation[None]:
-        """Let Redis servers that have lost their data vote again.
+        """Let Redis servers that have lost their data count towards a majority again.
 
-        They have to wait until all leases that they may have forgotten have expired.
+        A server is readmitted only after every lease that it may have forgotten has expired.
         """
         self.any_sits_out = False
         self._readmit_at = self.now() + READMIT_EVERY_S
@@ -250,7 +265,9 @@ def node_call(script: Script, *args: bytes) -> ScriptCall:
 
 
 class _ReadmissionCalls:
-    """The calls of Lua scripts that let a Redis server vote again after it has lost its data."""
+    """The Lua script calls that readmit a Redis server to the quorum after it has lost its data, so
+    that its replies count again.
+    """
 
     state = node_call(scripts.STATE)
 

@@ -64,11 +64,11 @@ POLL_S = 0.25
 often."""
 
 
-# -- taking
+# The following code acquires a lock on a majority of the Redis servers.
 
 
 class ClaimRequests(Protocol):
-    """The requests to each of several Redis servers for one attempt to acquire a lock."""
+    """The set of requests that one attempt to acquire a quorum lock can send to each of the Redis servers."""
 
     @property
     def take(self) -> Any:
@@ -84,12 +84,17 @@ class ClaimRequests(Protocol):
 
     @property
     def undo(self) -> Any:
-        """The request that undoes this attempt to acquire the lock, but no later attempt."""
+        """The request that undoes this attempt on one server, by releasing the lock if that server granted it.
+
+        It does not affect later attempts to acquire the lock.
+        """
         ...
 
     def mark(self, number: int) -> Any:
-        """Return the request that stores the fencing token of a lock."""
-        # The reply is 1 if it was stored, else 0.
+        """Return the request that makes one Redis server store ``number`` as the fencing token of this
+        attempt to acquire the lock.
+        """
+        # The server replies 1 if it has stored the token, and 0 otherwise.
         ...
 
 
@@ -103,10 +108,13 @@ def granted(replies: Replies) -> dict[int, int]:
 
 
 def agreed(numbers: Iterable[int], size: int) -> int | None:
-    """Return the highest proposed fencing token if a majority of the servers has proposed it, else None."""
+    """Return the highest fencing token in ``numbers`` if a majority of the ``size`` servers proposed that same
+    token. Otherwise return None.
+    """
     numbers = list(numbers)
     highest = max(numbers, default=0)
-    # Every later majority includes a node that knows this token, so the next holder gets a higher one.
+    # Any two majorities overlap. So if a majority knows this token, the next holder of the lock will
+    # see it and get a higher one.
     return highest if numbers.count(highest) >= majority(size) else None
 
 
@@ -153,8 +161,11 @@ def take(size: int, requests: ClaimRequests, waits: bool, random: Callable[[], f
 
 
 def write_back(size: int, requests: ClaimRequests, highest: int) -> Operation[int | None]:
-    """Store the fencing token of a lock on a majority of the Redis servers."""
-    # Return the token, or None if too few nodes have stored it.
+    """Write the highest of the numbers that the Redis servers proposed back to a majority of them, which makes
+    it the lock's fencing token.
+    """
+    # Returns `highest`, which is now the lock's fencing token, or None if fewer than a majority of
+    # the servers have stored it.
     replies = yield QuorumRound(everywhere(size, requests.mark(highest)), is_acknowledged)
     return highest if count_acks(replies) >= majority(size) else None
 
@@ -171,16 +182,15 @@ def check_in_s(replies: Replies, random: Callable[[], float]) -> float:
         elif is_answer(reply):
             left_s.append(0.0)
     free_in_s = sorted(left_s)[majority(size) - 1]
-    if free_in_s <= 0:  # several clients have got the lock on some nodes each, but none on a majority
+    if free_in_s <= 0:  # split vote: several clients each got some servers, but none got a majority
         return random() * SPLIT_S
     return min(free_in_s + random() * SPLIT_S * (1 + place), POLL_S * (1 + place) * (0.5 + random()))
 
 
-# -- releasing
-
-
 def leave(size: int, body: Any) -> Operation[bool]:
-    """Release a lock on all Redis servers. Return whether this client had the lock."""
+    """Release a quorum lock by sending the request ``body`` to all ``size`` Redis servers. Return
+    whether this client had the lock.
+    """
 
     def enough(replies: Replies) -> bool:
         there, gone = (sum(reply == outcome for reply in replies) for outcome in (1, 0))
@@ -194,23 +204,30 @@ def leave(size: int, body: Any) -> Operation[bool]:
     return gone < majority(size)
 
 
-# -- renewing
+# The following code renews leases on a majority of the servers.
 
 
 class RestoredClaim(Protocol):
-    """The requests that restore a lease on a Redis server that has lost its data."""
+    """A client's claim to a lock, which can be restored on a Redis server that has lost it. Implementations build the
+    request that grants the existing lease again.
+    """
 
     def regrant(self, token: int, strict: bool) -> Any:
-        """Return the request that grants a lock again with the same fencing token."""
-        # A node refuses if it has assigned a higher token meanwhile. With `strict` it also refuses if it may have
-        # forgotten such a token.
+        """Build the request that restores this client's lock, with its existing fencing token, on a
+        Redis server that has lost it.
+        """
+        # A server refuses this request if it has issued a higher fencing token meanwhile. If `strict` is true, it also
+        # refuses if it cannot rule that out because it has lost its data.
         ...
 
 
 def renew(size: int, body: Any, claims: Sequence[tuple[str, RestoredClaim, int]]) -> Operation[dict[str, ClaimStatus]]:
-    """Renew several leases, and return the status of each by its id."""
-    # Leases whose status is uncertain are left out. `body` is the request to send to each node. Each item of `claims`
-    # has the lease's id, the requests that restore the lease on a node, and its token, which is 0 if it is unknown.
+    """Renew several leases on a majority of the ``size`` Redis servers, and return the
+    status of each lease by its id.
+    """
+    # Leases whose status is uncertain are left out of the result. `body` is the renewal request to send to each Redis
+    # server. Each item of `claims` is a tuple of a lease's id, the requests that restore the lease on a server that
+    # lost it, and its fencing token (0 if unknown).
 
     def enough(replies: Replies) -> bool:
         if count_answers(replies) + count_missing(replies) < majority(size):
@@ -241,7 +258,9 @@ def _held(votes: Replies) -> dict[int, int]:
 
 
 def _is_settled(votes: Replies) -> bool:
-    """Return whether the status of a lease is certain, whatever the missing replies will be."""
+    """Return whether the Redis servers' replies so far (``votes``) already decide if a lease is still held by a
+    majority, whatever the remaining servers reply.
+    """
     size, numbers = len(votes), _held(votes)
     if _common(numbers, size):
         return True
@@ -250,21 +269,25 @@ def _is_settled(votes: Replies) -> bool:
 
 def _common(numbers: Mapping[int, int], size: int) -> int:
     """Return the fencing token that a majority of the servers has stored for a lock, or 0 without such a majority."""
-    # A token on fewer nodes proves nothing: a delayed request may have got the lock there after other clients.
+    # A token that only a minority has stored cannot be trusted: a delayed request may have acquired the lock on those
+    # servers after other clients had it.
     counts = Counter(numbers.values())
     return next((number for number, count in counts.items() if count >= majority(size)), 0)
 
 
 def _renewed(votes: Replies, claim: RestoredClaim, token: int) -> Operation[ClaimStatus | None]:
-    """Return the status of a lease according to the replies of the servers, or None if it is uncertain."""
-    # The lease is also restored on nodes that have lost it.
+    """Derive the status of one lease from each Redis server's reply to its renewal (``votes``). Return None if
+    the replies are inconclusive.
+    """
+    # This function also has a side effect: it restores the lease on Redis servers that have lost their record of it.
     size, numbers = len(votes), _held(votes)
     free = [node for node, vote in enumerate(votes) if parts(vote)[:2] == [b"-", b"1"]]
     wanted = any(votes[node][2] == b"1" for node in numbers)
     if common := _common(numbers, size):
         behind = [node for node, number in numbers.items() if number < common]
         if free or behind:
-            # A majority of the nodes has granted the lock to this client, so no other client can hold it.
+            # A majority of the servers has granted the lock to this client, so no other client can hold it. It is
+            # therefore safe to restore the lease on the servers where it is missing or has an older token.
             yield QuorumRound(dict.fromkeys(free + behind, claim.regrant(common, strict=False)), at_once)
         return ClaimStatus(State.ADMITTED, common, wanted)
     unknown = size - count_answers(votes)

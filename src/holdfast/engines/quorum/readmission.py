@@ -12,11 +12,11 @@ READMIT_S = 0.15
 
 
 class NodeState(NamedTuple):
-    """The state of one Redis server of a quorum, such as whether it has lost its data."""
+    """The state that one Redis server of a quorum reports about itself, such as whether it has lost its data."""
 
-    # `counts` is whether its replies count for a majority, `highest` the highest token that it has assigned, and
-    # `longest_ms` the length of the longest lease. `since` is the time at which the node noticed that it had lost its
-    # data, by its own clock.
+    # `counts` says whether the server's replies count towards a majority. `highest` is the highest fencing token that
+    # it has issued, and `longest_ms` the length of the longest lease. `since` is the time, by the server's own clock,
+    # at which it noticed that it had lost its data.
 
     counts: bool
     highest: int
@@ -31,7 +31,9 @@ class NodeState(NamedTuple):
 
 
 class ReadmissionRequests(Protocol):
-    """The requests that let a Redis server vote again after it has lost its data."""
+    """An interface that builds the requests which let a Redis server count towards a quorum's majority again
+    after it has lost its data.
+    """
 
     @property
     def state(self) -> Any: ...
@@ -40,9 +42,11 @@ class ReadmissionRequests(Protocol):
 
 
 def readmit(size: int, requests: ReadmissionRequests, known_ms: float) -> Operation[None]:
-    """Let Redis servers that have lost their data vote again.
+    """Readmit Redis servers that have lost their data to a quorum of ``size`` servers, so that their replies
+    count towards a majority again.
 
-    They have to wait until all leases that they may have forgotten have expired.
+    A server is readmitted only after every lease that it may have forgotten has expired. ``known_ms`` is the longest
+    lease TTL that this client knows of.
     """
 
     def enough(replies: Replies) -> bool:
@@ -56,12 +60,15 @@ def readmit(size: int, requests: ReadmissionRequests, known_ms: float) -> Operat
     if not forgot or len(states) < majority(size):
         return
     if len(sure) < majority(size) and size - len(forgot) >= majority(size):
-        # The other nodes may still have their data.
+        # Too few nodes with intact data have answered, but together with the silent nodes they may still form a
+        # majority. So do not yet let any node that lost its data rejoin the quorum.
         return
     known = sure if len(sure) >= majority(size) else list(states.values())
     highest = max(state.highest for state in known)  # new fencing tokens will be higher than this one
     longest_ms = max(known_ms, *(state.longest_ms for state in known))
-    whole = highest == 0  # no token was ever granted, so no node can lack a cell
+    # `whole` says that the nodes cannot have lost any stored value. That is certain if no fencing token was ever
+    # issued, because every write of a value needs one.
+    whole = highest == 0
     ready = {
         node: requests.admit(state.since, highest, longest_ms, whole)
         for node, state in forgot.items()

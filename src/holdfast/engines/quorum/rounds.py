@@ -29,8 +29,8 @@ SITTING_OUT = b"Q"
 class QuorumRound(NamedTuple):
     """Requests that are sent to several Redis servers at the same time."""
 
-    # `bodies` has a request for each node. `enough` is called with the replies so far, and returns whether to stop
-    # waiting for more. `within_s` limits the time.
+    # `bodies` maps the index of each server to the request to send to it. `enough` is called with the replies received
+    # so far, and returns True to stop waiting for more. `within_s` is the longest time to wait, in seconds.
 
     bodies: Mapping[int, Any]
     enough: Callable[[Replies], bool]
@@ -41,7 +41,10 @@ Operation = Generator[QuorumRound, Replies, T]
 
 
 def at_once(replies: Replies) -> bool:
-    """Return True, so that a request is sent without waiting for replies."""
+    """Return True, whatever ``replies`` have arrived.
+
+    Use this as the stop condition for requests that are sent to several servers without waiting for their replies.
+    """
     return True
 
 
@@ -109,19 +112,21 @@ def count_acks(replies: Replies) -> int:
 
 
 def is_acknowledged(replies: Replies) -> bool:
-    """Return whether a majority of the servers has confirmed a request, or can no longer do so."""
+    """Return whether a request's outcome is decided: a majority of the servers has confirmed it, or no longer can."""
     needed, acks = majority(len(replies)), count_acks(replies)
     return acks >= needed or acks + count_missing(replies) < needed
 
 
 def everywhere(size: int, body: Any) -> dict[int, Any]:
-    """Return a dict with the same request for each server."""
+    """Return a dict that maps the index of each of ``size`` servers to the same request, ``body``."""
     return dict.fromkeys(range(size), body)
 
 
 def run_on_majority(what: str, size: int, body: Any) -> Operation[None]:
-    """Send a request to all nodes. Raise an exception if a majority does not execute it."""
-    # `what` is the name of the request in the message.
+    """Send the request ``body`` to all Redis servers of a quorum. Raise an exception unless a
+    majority of them executes it.
+    """
+    # `what` names the request in the error message, and `size` is the number of nodes.
 
     def enough(replies: Replies) -> bool:
         answered = count_answers(replies)

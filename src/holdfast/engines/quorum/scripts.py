@@ -138,9 +138,12 @@ local held = holder(h)
 local ours = held and held[1] == id
 """
 
-# Each script runs on one Redis server of the quorum. `protocol` describes the replies.
+# Each script below runs on one of the independent Redis servers that form the quorum. The module
+# `protocol` describes the replies.
 
-# Acquire a lock, or join its queue. Arguments: id, attempt, waits, ttl, channel, owner, payload, shard.
+# This script acquires a lock, or joins its queue. Arguments: the lock request's id, the attempt number, whether
+# to wait, the TTL in ms, the client's notification channel, its name, its payload, and the hash field that
+# holds the lock's token counter.
 TAKE = Script(
     LAYOUT_LINE,
     NODE,
@@ -167,7 +170,8 @@ return string.format('G %.0f %d', number, wanted)
 """,
 )
 
-# Store the fencing token of a lock. Arguments: those of TAKE, and the token.
+# This script stores the fencing token of a granted lock on one server. It takes the same arguments as the script
+# `TAKE`, followed by the token.
 MARK = Script(
     LAYOUT_LINE,
     NODE,
@@ -182,7 +186,8 @@ return 1
 """,
 )
 
-# Undo an attempt to acquire a lock. Arguments: those of TAKE.
+# This script undoes an attempt to acquire a lock. It takes the same arguments as the script
+# `TAKE`, which makes the attempt.
 UNDO = Script(
     LAYOUT_LINE,
     NODE,
@@ -197,7 +202,8 @@ return publish(1)
 """,
 )
 
-# Release a lock, or leave its queue. Arguments: id, whether to remember the release, and for how many ms.
+# This script releases a lock, or removes a waiting client from its queue. Arguments: the id of the lock request,
+# whether to store a record of the release (a tombstone), and for how many ms to keep that record.
 LEAVE = Script(
     LAYOUT_LINE,
     NODE,
@@ -219,7 +225,8 @@ return publish(there)
 """,
 )
 
-# Renew several leases. Arguments for each of them: id, ttl, channel.
+# This script renews several leases. It takes three arguments per lease: its id, its TTL, and its
+# client's notification channel.
 RENEW = Script(
     LAYOUT_LINE,
     NODE,
@@ -250,7 +257,8 @@ return table.concat(replies, ' ')
 """,
 )
 
-# Restore a lease that this server has lost. Arguments: those of TAKE, the token, and `strict` (see
+# Grant a lease again, with its old fencing token, on a server that has lost it. Arguments: those of the script TAKE,
+# the token, and `strict`, which makes the server refuse if it may have forgotten a higher token (see
 # `protocol.RestoredClaim`).
 REGRANT = Script(
     LAYOUT_LINE,
@@ -298,7 +306,7 @@ return reply
 """,
 )
 
-# Store the length of the longest lease in use. Argument: this length in ms.
+# This script records a lease length on the server, if it is the longest one so far. Its argument is the length in ms.
 ANNOUNCE = Script(
     LAYOUT_LINE,
     NODE,
@@ -334,8 +342,9 @@ return {counts and 1 or 0, string.format('%.0f', highest), longest or '0', since
 """,
 )
 
-# Let a server vote again after it has lost its data. Arguments: when it noticed the loss, the highest token that a
-# majority has granted, the longest lease in ms, and whether the server lacks no cells.
+# This script readmits a server that has lost its data, so that it counts towards a majority again. Its arguments are
+# the time when the loss was noticed, the highest fencing token that a majority has granted, the longest lease TTL in
+# ms, and whether the server has all stored values.
 ADMIT = Script(
     LAYOUT_LINE,
     r"""

@@ -52,7 +52,7 @@ class WakeupVotes:
 
 
 class QuorumSubscription(NodeSubscription[int]):
-    """A client's subscription to messages from all Redis servers of a quorum."""
+    """A client's Pub/Sub subscription to notifications about its locks, on all Redis servers of a quorum."""
 
     # `on_change` is called whenever a node has confirmed or refused the subscription.
 
@@ -78,7 +78,8 @@ class QuorumSubscription(NodeSubscription[int]):
         return not has_begun
 
     def subscribe(self) -> Generator[Sequence[bytes], list[Any], None]:
-        # Try the command PUBLISH here: the Lua scripts would hide the error if this user may not publish.
+        # Send a test PUBLISH first, to find out whether this Redis user is allowed to publish. The Lua scripts that
+        # send notifications would hide that error.
         for command in (pack("PUBLISH", self._channel, ""), pack("SUBSCRIBE", self._channel)):
             reply = reply_or_error((yield (command,))[0])
             if isinstance(reply, Exception):
@@ -138,9 +139,11 @@ class AsyncQuorumSubscribers:
         self._subscribers = AsyncNodeSubscribers(dict(enumerate(targets)), self._subscription)
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
-        """Subscribe to notifications, such as that a lock is free, and pass them to ``deliver``."""
-        # Returns True once a majority of the nodes has confirmed the subscription, and False at later calls. `resync`
-        # is called whenever notifications may have been missed.
+        """Subscribe to notifications about locks (for example, that one is free) on all Redis servers of the quorum,
+        and pass them to the callback ``deliver``.
+        """
+        # This waits until a majority of the servers has confirmed the subscription. The first successful call returns
+        # True, and later calls return False. `resync` is called whenever notifications may have been missed.
         subscription = self._subscription
         subscription.votes.deliver, subscription.resync = deliver, resync
         self._subscribers.start()

@@ -37,7 +37,7 @@ class AsyncClusterLink(AsyncRedisLink):
         # Maps a channel to the subscriber that reports when a client joins or leaves a queue.
         self._watchers: dict[bytes, AsyncRedisSubscriber] = {}
 
-    # -- calls
+    # The following methods send requests to the nodes of the cluster.
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
         body = request.body
@@ -78,14 +78,15 @@ class AsyncClusterLink(AsyncRedisLink):
             self._subscribe_at(address)
         return node
 
-    # -- signals
+    # The following methods subscribe to notifications about locks.
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         return await super().listen(Deduplicator(deliver), resync, timeout_s)
 
     def _subscribe_at(self, address: Address) -> None:
         """Subscribe to messages for this client at one more cluster node."""
-        # Messages arrive sooner from the node that publishes them than through other nodes.
+        # The cluster forwards published messages to every node, but they arrive sooner at a subscriber on
+        # the node that publishes them.
         server = self._cluster.node.at(*address)
 
         async def connect(timeout_s: float) -> SharedRedisConnection:
@@ -120,7 +121,7 @@ class AsyncClusterLink(AsyncRedisLink):
 
     async def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         if self._subscriber is None:
-            raise Misuse("watch() needs listen() first")
+            raise Misuse("watch() needs listen() first, because this client is not subscribed to notifications yet")
         channel = self._channel_of(turnstile)
 
         async def connect(timeout_s: float) -> SharedRedisConnection:
@@ -147,8 +148,6 @@ class AsyncClusterLink(AsyncRedisLink):
         watcher = self._watchers.pop(self._channel_of(turnstile), None)
         if watcher is not None:
             await watcher.close()
-
-    # -- ends
 
     async def close(self) -> None:
         await super().close()

@@ -46,11 +46,10 @@ class AsyncRedisLink(RedisLinkBase):
         self._link_for_wait: AsyncRedisLink | None = None
         self._subscriber: AsyncRedisSubscriber | None = None
         self._subscriber_lock = asyncio.Lock()
-        # Whether the server is no longer the primary. Then the subscriber must connect again, too.
+        # Whether the server was found to be no longer the primary. In that case the pub/sub
+        # connection must reconnect too.
         self._has_left_server = False
         self._closed = False
-
-    # -- calls
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
         body = request.body
@@ -121,7 +120,7 @@ class AsyncRedisLink(RedisLinkBase):
         until = loop.time() + timeout_s
         return await run_async(operation, lambda requests: self.call_many(requests, max(0.001, until - loop.time())))
 
-    # -- the connection for calls
+    # The following methods manage the connection that carries requests, as opposed to notifications.
 
     async def _connect(self, timeout_s: float) -> SharedRedisConnection:
         """Open a new connection for requests."""
@@ -161,7 +160,7 @@ class AsyncRedisLink(RedisLinkBase):
             if link is not None and link._connection is not None:
                 link._connection.close()
 
-    # -- signals
+    # The following methods subscribe this client to notifications about locks.
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         try:
@@ -184,14 +183,12 @@ class AsyncRedisLink(RedisLinkBase):
 
     async def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         if self._subscriber is None:
-            raise Misuse("watch() needs listen() first")
+            raise Misuse("watch() needs listen() first: call listen() to start receiving notifications")
         await self._subscriber.add(self._channel_of(turnstile), turnstile.address, timeout_s)
 
     async def unwatch(self, turnstile: Turnstile) -> None:
         if self._subscriber is not None:
             self._subscriber.remove(self._channel_of(turnstile))
-
-    # -- ends
 
     async def close(self) -> None:
         self._closed = True
@@ -207,7 +204,7 @@ class AsyncRedisLink(RedisLinkBase):
             await self._connection.lost
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
+        """In a forked child process, drop the connections inherited from the parent. The parent can still use them."""
         for connection in (self._connection, self._subscriber.connection if self._subscriber is not None else None):
             if connection is not None and not connection.closed:
                 connection.abandon()

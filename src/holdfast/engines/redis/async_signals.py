@@ -20,9 +20,9 @@ log = get_logger("holdfast.redis")
 class AsyncRedisSubscriber:
     """Receives published messages from one Redis server, in a background task."""
 
-    # `channels` has the names of the Redis channels to subscribe to. The value of each is the address of the queue
-    # whose changes are published there, or '' for the channel with messages to this client. `resync` is called after
-    # each reconnect, since messages may have been missed.
+    # `channels` maps each Redis channel to subscribe to, to the address of the lock queue whose changes are published
+    # there, or to '' for this client's own notification channel. `resync` is called after each reconnect, since
+    # messages may have been missed.
 
     def __init__(
         self,
@@ -79,7 +79,7 @@ class AsyncRedisSubscriber:
                     self.resync()
                     break
                 except HoldfastError as error:
-                    log.debug("no connection for signals yet: %s", error)
+                    log.debug("could not reconnect to Redis for notifications, will try again: %s", error)
                     await asyncio.sleep(pause_s * random.uniform(0.5, 1))
                     pause_s = min(2.0, pause_s * 2)
 
@@ -110,7 +110,10 @@ class AsyncRedisSubscriber:
         elif reply[0] in (b"subscribe", b"ssubscribe") and reply[1] in self._confirmed:
             self._confirmed[reply[1]].set()
         elif reply[0] == b"sunsubscribe":
-            raise Unavailable("the hash slot moved to another node")
+            raise Unavailable(
+                "Redis ended this client's subscription, because the channel's hash slot moved to another node "
+                "of the cluster"
+            )
 
     async def add(self, channel: bytes, address: str, timeout_s: float) -> None:
         """Subscribe to a Redis channel on which changes of a queue are published.

@@ -16,8 +16,10 @@ local layout, turnstile, token, claim, opening, version, op, applied = unpack(fo
 if layout and layout ~= LAYOUT then return 'L ' .. layout end
 """
 
-# `OPEN` lets a client write a cell, and `PUT` writes it. Both reply with {accepted, version, token, value, applied,
-# foreign, turnstile}. A missing value is nil.
+# The script `OPEN` makes a client the only permitted writer of a cell (a stored value), and `PUT` writes the cell. Both
+# reply with {accepted, version, token, value, applied, foreign, turnstile}. A cell can also hold key-value entries, and
+# `applied` says which of the requested changes to them took effect. If the cell belongs to another lock, `foreign` is 1
+# and `turnstile` names that lock. A missing value is nil.
 OPEN = Script(
     LAYOUT_LINE,
     _CELL,
@@ -69,7 +71,8 @@ return {1, version, token, false, applied, 0, turnstile}
 """,
 )
 
-# Read a cell. Arguments: '1' to get the value, then 'all' for all entries, or 'keys' and the keys of the wanted ones.
+# This script reads a cell (a stored value with keyed entries). The first argument is '1' to include the value. It is
+# followed by 'all' to read all entries, or by 'keys' and the keys of the entries to read.
 READ = Script(
     LAYOUT_LINE,
     _CELL,

@@ -47,7 +47,7 @@ class ClusterLink(RedisLink):
         # Maps a channel to the subscriber that reports when a client joins or leaves a queue.
         self._watchers: dict[bytes, RedisSubscriber] = {}
 
-    # -- calls
+    # The following methods send requests to the nodes of the cluster.
 
     def call(self, request: Request[T], timeout_s: float) -> T:
         body = request.body
@@ -66,7 +66,11 @@ class ClusterLink(RedisLink):
         return run(operation, lambda batches: self._send(batches, max(0.001, until - monotonic()), waits))
 
     def _send(self, batches: Sequence[NodeBatch], timeout_s: float, waits: bool) -> list[list[Any]]:
-        """Send requests to several cluster nodes at the same time. Return the replies of each node."""
+        """Send each batch of requests to its Redis cluster node, all in parallel, and return a list
+        of replies for each batch.
+
+        If all connections to a node are in use, ``waits`` says whether to wait for one instead of opening another.
+        """
 
         def exchange(batch: NodeBatch) -> list[Any]:
             node = self._node(batch.node)
@@ -96,7 +100,7 @@ class ClusterLink(RedisLink):
         return [replies.get(number, [lost] * len(batch.bodies)) for number, batch in enumerate(batches)]
 
     def _node(self, address: Address) -> RedisLink:
-        """Return the connections to a node of the Redis cluster."""
+        """Return the `RedisLink` (the connections) for the cluster node at ``address``, creating it on first use."""
         if self._closed:
             raise Misuse("this client is closed")
         node = self._nodes.get(address)
@@ -106,14 +110,15 @@ class ClusterLink(RedisLink):
             self._subscribe_at(address)
         return node
 
-    # -- signals
+    # The following methods subscribe to notifications about locks.
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         return super().listen(Deduplicator(deliver), resync, timeout_s)
 
     def _subscribe_at(self, address: Address) -> None:
         """Subscribe to messages for this client at one more cluster node."""
-        # Messages arrive sooner from the node that publishes them than through other nodes.
+        # The cluster forwards each pub/sub message to all nodes, but that takes time. Subscribing directly at the node
+        # that publishes a message gets it sooner.
         server = self._cluster.node.at(*address)
 
         def connect(timeout_s: float) -> RedisConnection:
@@ -151,7 +156,7 @@ class ClusterLink(RedisLink):
 
     def _watch(self, turnstile: Turnstile, timeout_s: float) -> None:
         if self._subscriber is None:
-            raise Misuse("watch() needs listen() first")
+            raise Misuse("watch() needs listen() first: this client is not receiving notifications yet")
         channel = self._channel_of(turnstile)
 
         def connect(timeout_s: float) -> RedisConnection:
@@ -179,8 +184,6 @@ class ClusterLink(RedisLink):
         watcher = self._watchers.pop(self._channel_of(turnstile), None)
         if watcher is not None:
             watcher.close()
-
-    # -- ends
 
     def _close_subscriber(self) -> None:
         super()._close_subscriber()

@@ -40,7 +40,7 @@ class RedisConnection:
         self.where = server.where
         self.idle_since = 0.0
         self.closed = False
-        self._socket_timeout_s = -1.0  # the socket's current timeout, or -1 if unknown
+        self._socket_timeout_s = -1.0  # the timeout last set on the socket, or -1 if unknown
         self._replies = ReplyParser()
 
     def is_fresh(self) -> bool:
@@ -130,7 +130,7 @@ class SharedRedisConnection(asyncio.Protocol):
         self._writer = connection._writer
         connection._reader = connection._writer = None  # otherwise redis-py would close the connection
         self._replies = ReplyParser()
-        # For each request: the future for the reply, when the request was sent, and when it times out.
+        # This has one tuple for each unanswered request: (future for its reply, time it was sent, time it times out).
         self._waiting: deque[tuple[asyncio.Future[Any], float, float]] = deque()
         # All requests share one timer, because requests rarely time out.
         self._timer: asyncio.TimerHandle | None = None
@@ -153,7 +153,7 @@ class SharedRedisConnection(asyncio.Protocol):
         """Return whether the connection was unused for some seconds."""
         return not self._waiting and self._loop.time() - self.received_at > for_s
 
-    # -- called by the event loop
+    # The event loop calls the following methods when something happens on the connection.
 
     def data_received(self, data: bytes) -> None:
         self.received_at = self._loop.time()
@@ -185,7 +185,7 @@ class SharedRedisConnection(asyncio.Protocol):
             if not future.done():
                 future.set_result(reply)
 
-    # -- called by tasks
+    # The following methods are called by the tasks that use this connection, not by the event loop.
 
     def send(self, payload: bytes, timeout_s: float = NEVER_S) -> asyncio.Future[Any]:
         """Send one request. Return a future for the reply."""
@@ -228,7 +228,10 @@ class SharedRedisConnection(asyncio.Protocol):
         self._timer = None if at == NEVER_S else self._loop.call_at(at, self._time_out)
 
     def _time_out(self) -> None:
-        """Stop waiting for replies that are overdue."""
+        """Fail each pending request whose timeout has passed with `OutcomeUnknown`.
+
+        If the server has sent nothing at all since such a request was sent, also close the connection.
+        """
         now = self._loop.time()
         silence: OutcomeUnknown | None = None
         for future, sent_at, until in self._waiting:

@@ -79,7 +79,10 @@ def deployment_of(client: Any) -> tuple[bool, RedisDeployment]:
     if service is None:
         return asynchronous, target
     if not pool.is_master:
-        raise Misuse("this client reads from replicas, but locks need the primary: pass Sentinel.master_for(…)")
+        raise Misuse(
+            "the redis-py client that you passed reads from replicas, but locks need the primary: pass "
+            "Sentinel.master_for(…)"
+        )
     sentinels = tuple(target_of(one)[1] for one in pool.sentinel_manager.sentinels)
     # holdfast finds the primary server itself, so use redis-py's plain connection class.
     plain = next(kind for kind in target.connection_class.__mro__ if not _is_managed(kind))
@@ -88,7 +91,9 @@ def deployment_of(client: Any) -> tuple[bool, RedisDeployment]:
 
 
 def split_acks(url: str) -> tuple[str, ReplicaAcks | None]:
-    """Remove from a URL the options for waiting until replicas have confirmed each write."""
+    """Split the options ``wait_replicas`` and ``wait_timeout_s``, which make writes wait for
+    replicas, off a Redis URL.
+    """
     # Returns the new URL, and the values of both options, or None in their place if the URL has neither.
     before, mark, query = url.partition("?")
     options = parse_options(query)
@@ -110,11 +115,11 @@ def _is_managed(kind: type) -> bool:
     return any(base.__name__ == "SentinelManagedConnection" for base in kind.__mro__)
 
 
-# -- URLs
+# The code below parses URLs that name several hosts.
 
 
 class _UrlParts(NamedTuple):
-    """The parts of a URL that names several hosts."""
+    """The parsed parts of a Redis Sentinel or cluster URL, which can list several hosts."""
 
     hosts: list[Address]
     path: str
@@ -124,7 +129,10 @@ class _UrlParts(NamedTuple):
 
 
 def _split(url: str, port: int, asynchronous: bool, form: str, own_options: Sequence[str] = ()) -> _UrlParts:
-    """Split a URL that names several hosts into its parts."""
+    """Split a Redis URL that names several hosts into its hosts, path, connection settings and holdfast's own options.
+
+    ``port`` is the default port. ``asynchronous`` says whether the settings are for asyncio connections.
+    """
     # `own_options` are the names of options that only holdfast knows. `form` is an example of a valid URL for error
     # messages.
     scheme, _, rest = url.partition("://")
@@ -147,8 +155,8 @@ def _address(text: str, default_port: int, form: str) -> Address:
         host, colon, port = text.partition(":")
     if not is_host(host) or colon not in ("", ":") or (colon and not is_port(port)):
         raise Misuse(
-            f"the hosts in this URL are not valid, it should look like {form}; "
-            "in a password write / ? # @ : , as %2F %3F %23 %40 %3A %2C"
+            f"the hosts in this URL are not valid: the URL should look like {form}; in a password write / ? # "
+            "@ : , as %2F %3F %23 %40 %3A %2C"
         )
     return host, int(port) if colon else default_port
 
@@ -158,7 +166,7 @@ def _sentinels_at(url: str, asynchronous: bool) -> SentinelAddresses:
     parts = _split(url, SENTINEL_PORT, asynchronous, form, ("sentinel_username", "sentinel_password"))
     service, _, path = parts.path.partition("/")
     if not service:
-        raise Misuse(f"this URL names no service, it should look like {form}")
+        raise Misuse(f"this Sentinel URL names no service: it should look like {form}")
     options = parts.server.options
     db = database_of(path, options.get("db"), form)
     login = {name.removeprefix("sentinel_"): text for name, text in parts.own_options.items()}
@@ -184,12 +192,13 @@ def _cluster_at(url: str, asynchronous: bool) -> ClusterAddresses:
 
 def _join(hosts: Sequence[Address]) -> str:
     """Return a text that identifies a group of servers by their addresses."""
-    # A local address names a different server on each machine, so add the machine's name.
+    # An address such as localhost refers to a different server on each machine, so prefix the result
+    # with this machine's host name.
     local = any(host in ("localhost", "127.0.0.1", "::1") for host, _ in hosts)
     return (f"{platform.node()}:" if local else "") + ",".join(sorted(f"{host}:{port}" for host, port in hosts))
 
 
-# -- clients of the user's own
+# The following code extracts connection settings from a redis-py client that the user passes instead of a URL.
 
 
 _NODE_OPTIONS = (

@@ -110,7 +110,9 @@ class RedisEngine:
 
     def blocking_link(self) -> BlockingLink:
         if self._asynchronous:
-            raise Misuse("this client is for asyncio: pass it to holdfast.aio.connect(), or pass a redis.Redis here")
+            raise Misuse(
+                "the given Redis client is for asyncio: pass it to holdfast.aio.connect(), or pass a redis.Redis here"
+            )
         deployment = self.deployment
         if isinstance(deployment, ClusterAddresses):
             return ClusterLink(deployment, self.changed_channel)
@@ -120,7 +122,10 @@ class RedisEngine:
 
     def async_link(self) -> AsyncLink:
         if self._asynchronous is False:
-            raise Misuse("this client blocks: pass it to holdfast.connect(), or pass a redis.asyncio.Redis here")
+            raise Misuse(
+                "the asyncio API cannot use a blocking Redis client: pass it to holdfast.connect(), or pass a "
+                "redis.asyncio.Redis here"
+            )
         target = self._target
         deployment = deployment_at(target, asynchronous=True) if isinstance(target, str) else self.deployment
         if isinstance(deployment, ClusterAddresses):
@@ -133,14 +138,15 @@ class RedisEngine:
         """Return the name of the Redis channel on which changes to the queue of a lock are published."""
         return self._keys.first(turnstile.address)
 
-    # -- requests for turnstiles
+    # The following methods build the Redis requests that operate on the queues of locks, elections and groups.
 
     def ping(self) -> Request[None]:
         return Request("ping", pack("PING"), ignore)
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool, *, direct: bool = False) -> Request[ClaimStatus]:
         """Return the request to join the queue of a lock."""
-        # The first request also finds out whether the server accepts keys of several hash slots in one call.
+        # A client's first lock request also tests whether the Redis server accepts keys from different
+        # hash slots in one script call.
         if not self._keys.is_settled and not direct:
             return Request("enter", partial(self._first_enter, turnstile, claim, nowait), same)
         if is_exclusive(turnstile):
@@ -162,7 +168,9 @@ class RedisEngine:
         packed = b"%b%b$%d\r\n%b%b\r\n%b$%d\r\n%b\r\n%b" % (
             _SEVEN, keys.packed, len(keys.tombstone) + size, keys.tombstone, id, keys.last_token, size, id, arguments
         )  # fmt: skip
-        return ScriptCall(scripts.ENTER, 18, packed)  # the number includes the keys and the claim's id
+        # `packed` has 18 items: the number of Redis keys, the 7 keys, the id of the lock
+        # request, and the 9 in `arguments`.
+        return ScriptCall(scripts.ENTER, 18, packed)
 
     def _first_enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Operation[ClaimStatus]:
         status = yield from adapt_keys(
@@ -176,7 +184,10 @@ class RedisEngine:
         self, nowait: bool, kind: str, capacity: int, announces: bool, weight: int, ttl_s: float, inbox: str,
         owner: str, payload: bytes,
     ) -> bytes:  # fmt: skip
-        """Encode a request to join the queue of a lock."""
+        """Encode the arguments of the Lua script call that joins a lock's queue.
+
+        Returns the call's total number of arguments, and the encoded bytes.
+        """
         return b"".join((
             _YES if nowait else _NO,
             bulk(b"%d" % weight),
@@ -259,7 +270,7 @@ class RedisEngine:
     def _look_call(self, turnstile: Turnstile) -> ScriptCall:
         return ScriptCall(scripts.LOOK, 6, _FIVE + self._keys.of_turnstile(turnstile.address).packed)
 
-    # -- requests for cells
+    # The following methods build the requests for cells (values that only a lock's holder may write).
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
         packed = self._keys.pack_cell(cell) + _pack_fence(fence)
@@ -286,7 +297,8 @@ class RedisEngine:
     def drop(self, cell: str) -> Request[bool]:
         return Request("drop", ScriptCall(cell_scripts.DROP, 3, self._keys.pack_cell(cell)), parse_bool)
 
-    # Methods with lists in their signature come before this line: below it, `list` is the method and not the type.
+    # Methods whose annotations use the type `list` must be defined above this line, because below it the name
+    # refers to the method `list`.
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
         return Request("list", lambda: self._listing.page(prefix, start), same)
@@ -312,7 +324,8 @@ def _with_acks(request: Request[T], acks: ReplicaAcks, has_written: Callable[[T]
             if isinstance(acknowledged, int):
                 acknowledged = f"{acknowledged} of {acks.replicas} replicas acknowledged it within {acks.timeout_s:g} s"
             raise OutcomeUnknown(
-                f"the primary stored the {request.op}, but its replicas may lack it after a failover: {acknowledged}"
+                f"the primary stored the {request.op} request, but a failover may lose it because too few "
+                f"replicas confirmed it: {acknowledged}"
             )
         return result  # type: ignore[no-any-return]
 

@@ -90,8 +90,10 @@ def read_facts(engine: RedisEngine, timeout_s: float, measure_s: float) -> Engin
 
 
 def access_to(servers: Sequence[RedisTarget], addresses: Sequence[str]) -> ServerAccess | None:
-    """Return how secure the connections to these servers are, or None for a Unix socket."""
-    # `addresses` have the form `host:port`.
+    """Describe the security of the connections to these Redis servers: whether they use a login, encryption and
+    certificate verification. Return None if any uses a Unix socket.
+    """
+    # `addresses` lists the `host:port` addresses of the servers.
     if any("path" in server.options for server in servers):
         return None
     logins = ("password", "credential_provider", "ssl_certfile")
@@ -103,7 +105,7 @@ def access_to(servers: Sequence[RedisTarget], addresses: Sequence[str]) -> Serve
     )
 
 
-# -- one server
+# The following functions read the settings and the state of a single Redis server.
 
 
 def read_server(server: RedisTarget, call: bytes, needs: Commands, timeout_s: float, measure_s: float) -> NodeFacts:
@@ -156,7 +158,9 @@ def read_connected(
 def _read_config(
     execute: Callable[..., Any], info: dict[str, str], says: dict[str, str], unread: dict[str, str]
 ) -> None:
-    """Read the settings of a Redis server."""
+    """Read the settings of a Redis server with CONFIG GET into the dict ``says``, falling back on its INFO fields
+    (``info``). The errors for settings that cannot be read go into ``unread``.
+    """
     for name in CONFIG:
         reply = execute("CONFIG", "GET", name)
         if type(reply) is ErrorReply:
@@ -183,7 +187,8 @@ def _read_replica(server: RedisTarget, primary: NodeFacts, host: str, needs: Com
     try:
         if "path" in server.options:
             raise Unavailable(
-                "the primary is reached by a socket file, so the address of its replica may not be valid here"
+                "the Redis replica was not checked: holdfast connects to the primary through a Unix socket, "
+                "so the replica's address, as the primary reports it, may not be valid on this machine"
             )
         facts = read_server(server.at(name, int(port)), b"", needs, timeout_s, 0.0)
     except HoldfastError as error:
@@ -219,7 +224,7 @@ def _read_clock(execute: Callable[..., Any], unread: dict[str, str]) -> ClockOff
 
 def _read_rights(execute: Callable[..., Any], needs: Commands, says: dict[str, str], unread: dict[str, str]) -> None:
     """Find out which of the needed Redis commands this user may not execute."""
-    # If the server does not tell, the reason is stored in `unread`.
+    # The findings are stored in `says`. If the server refuses the ACL commands, its error is stored in `unread`.
     user = execute("ACL", "WHOAMI")
     if type(user) is ErrorReply:
         unread["acl"] = one_line(user.text)
@@ -236,7 +241,7 @@ def _read_rights(execute: Callable[..., Any], needs: Commands, says: dict[str, s
     says["acl_denied"] = " ".join(denied)
 
 
-# -- behind Sentinel
+# The following functions examine a Redis deployment that is managed by Sentinel.
 
 
 def _read_primary(
@@ -250,7 +255,10 @@ def _read_primary(
 
 
 def _ask_sentinels(addresses: SentinelAddresses, timeout_s: float) -> dict[str, str]:
-    """Return the settings of a service according to the Redis Sentinels, and how many of them answered."""
+    """Ask each Redis Sentinel how the monitored service is configured (quorum, failover timeout and so on).
+
+    Return these settings in a dict, together with the number of Sentinels and how many of them answered.
+    """
     settings: dict[str, str] = {}
     answering = 0
     for sentinel in addresses.sentinels:
@@ -281,7 +289,7 @@ def _ask_sentinel(sentinel: RedisTarget, command: bytes, timeout_s: float) -> An
         connection.close()
 
 
-# -- a cluster
+# The following functions collect the facts about a Redis cluster.
 
 
 def _read_cluster(

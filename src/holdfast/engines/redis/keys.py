@@ -31,10 +31,11 @@ class RedisTurnstileKeys(NamedTuple):
 class RedisLockKeys:
     """The Redis keys of one exclusive lock, and what this client knows about its last use."""
 
-    # `lock` is the key of the lock itself. `both` has the number of keys, that key, and the one with the last token of
-    # all queues. `alone` is the id of the client's last claim if nobody waited behind it, and `alone_until` the time
-    # when its lease ends. `last` has what the last request to acquire the lock said about the claim, and `arguments`
-    # the same encoded. `queues` says whether the client had to wait for the lock last time.
+    # `lock` is the Redis key of the lock itself. `both` is the encoded key list for a Lua script call: the count 2,
+    # then `lock`, then the key that stores the last fencing token issued. The other attributes describe this client's
+    # last acquisition of the lock. `queues` says whether the client had to wait. If no other client waited behind it,
+    # `alone` is its id, and `alone_until` is the end of its lease. `last` holds the parameters of its request, and
+    # `arguments` caches their encoded form.
 
     __slots__ = ("alone", "alone_until", "arguments", "both", "last", "lock", "queues")
 
@@ -68,7 +69,8 @@ class RedisKeys:
     def separate_slots(self) -> None:
         """Use only Redis keys of one hash slot in each script call from now on, as a cluster requires."""
         self.by_slot = self.is_settled = True
-        # The cached keys are in other hash slots, so begin with an empty cache.
+        # The key names cached so far belong to other hash slots than the ones used from now on,
+        # so start with empty caches.
         self.of_turnstile = lru_cache(maxsize=1 << 14)(self._of_turnstile)
         self.of_lock = lru_cache(maxsize=1 << 14)(self._of_lock)
 
@@ -96,8 +98,11 @@ class RedisKeys:
         return bulk(self.last_token_in(slot_of_channel(name)) if self.by_slot else self._last_token)
 
     def pack(self, address: str) -> bytes:
-        """Encode the names of the Redis keys for a queue, without caching them."""
-        # This is for listing many queues, so that the keys of queues in frequent use stay in the cache.
+        """Return the Redis key names of the lock queue at ``address``, encoded as script
+        arguments. The result is not cached.
+        """
+        # This method is used when many queues are listed. Caching their key names would push those of frequently
+        # used queues out of the cache.
         return _pack_five(self._name(address).encode())
 
     def pack_lock(self, address: str) -> bytes:
@@ -110,7 +115,9 @@ class RedisKeys:
         return _TWO + bulk(f"{name}:cell") + bulk(f"{name}:entries")
 
     def first(self, address: str) -> bytes:
-        """Return the first of the Redis keys in which a queue is stored."""
+        """Return the name of the first Redis key (suffix ``:h``) of the lock queue at ``address``. A queue may
+        be stored in several keys.
+        """
         return f"{self._name(address)}:h".encode()
 
     def _name(self, address: str) -> str:
@@ -118,7 +125,9 @@ class RedisKeys:
 
 
 def _pack_five(name: bytes) -> bytes:
-    """Encode the names of the Redis keys for a queue."""
+    """Encode the names of the five Redis keys that store a lock's queue, in the Redis wire format.
+    All five begin with ``name``.
+    """
     key = b"$%d\r\n%b:" % (len(name) + 2, name)
     return b"%bh\r\n%ba\r\n%bw\r\n%be\r\n%bt\r\n" % (key, key, key, key, key)
 

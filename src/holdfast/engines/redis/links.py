@@ -49,7 +49,8 @@ class RedisLinkBase:
 
     lifeline = None
     inbox: str
-    _left_at = -math.inf  # when this client last closed its connections to a server that was no longer the primary
+    # This is when the client last closed its connections because their server had stopped being the primary.
+    _left_at = -math.inf
 
     def _inbox_channels(self) -> dict[bytes, str]:
         return {f"{CHANNELS}{self.inbox}".encode(): ""}
@@ -95,7 +96,7 @@ class RedisLink(RedisLinkBase):
         self._pool = self._new_pool()
         self._subscriber: RedisSubscriber | None = None
         self._subscriber_lock = threading.Lock()
-        # Whether the server is no longer the primary. Then the subscriber must connect again, too.
+        # This is true once the server is no longer the primary. The pub/sub connection must then be reopened, too.
         self._has_left_server = False
         self._closed = False
 
@@ -119,15 +120,14 @@ class RedisLink(RedisLinkBase):
         self._has_left_server = True
         self._pool.discard_idle()
 
-    # -- calls
-
     def call(self, request: Request[T], timeout_s: float) -> T:
         body = request.body
         if callable(body):
             return request.parse(self._run(body(), timeout_s))
         pool = self._pool
         try:
-            # Nearly always there is a connection that was used a moment ago.
+            # Fast path: the pool nearly always has a recently used connection, which can be taken
+            # without calling `pool.take`.
             connection = pool.idle.pop()
             if monotonic() - connection.idle_since >= connection_pool.IDLE_S:
                 pool.idle.append(connection)
@@ -168,7 +168,7 @@ class RedisLink(RedisLinkBase):
 
     def exchange(self, bodies: Sequence[Any], timeout_s: float, *, waits: bool = True) -> list[Any]:
         """Send several requests at once. Return a reply or an exception for each request."""
-        # If all connections are in use, it waits until one is free, or with `waits=False` opens another one.
+        # If all pooled connections are in use, wait until one is free, or with `waits=False` open another one.
         if not bodies:
             return []
         try:
@@ -200,7 +200,7 @@ class RedisLink(RedisLinkBase):
 
         return run(operation, exchange)
 
-    # -- signals
+    # The following methods subscribe to notifications about locks.
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
         if self._subscriber is not None:
@@ -211,7 +211,10 @@ class RedisLink(RedisLinkBase):
     def _listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
         until = monotonic() + timeout_s
         if not self._subscriber_lock.acquire(timeout=timeout_s):  # another thread is still connecting
-            raise Unavailable(f"no connection for signals to Redis at {self._server.where} within {timeout_s:.1f} s")
+            raise Unavailable(
+                f"the connection for notifications from Redis at {self._server.where} could not be opened within "
+                f"{timeout_s:.1f} s"
+            )
         try:
             if self._closed:
                 raise Misuse("this client is closed")
@@ -230,7 +233,7 @@ class RedisLink(RedisLinkBase):
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         if self._subscriber is None:
-            raise Misuse("watch() needs listen() first")
+            raise Misuse("watch() needs listen() first: call listen() to start receiving notifications")
         self._subscriber.add(self._channel_of(turnstile), turnstile.address, timeout_s)
 
     def unwatch(self, turnstile: Turnstile) -> None:
@@ -241,7 +244,7 @@ class RedisLink(RedisLinkBase):
         """Wake the thread that receives messages, by publishing an empty message to this client."""
         self.call(Request("wake", pack("PUBLISH", f"{CHANNELS}{self.inbox}", ""), bool), timeout_s)
 
-    # -- ends
+    # The following methods close or drop the client's connections.
 
     def close(self) -> None:
         self._closed = True

@@ -28,7 +28,7 @@ Operation = Generator[Sequence[Request[Any]], Sequence[Any], T]
 
 
 class TurnstileListing:
-    """Lists the queues of one namespace on a Redis server or cluster."""
+    """A scanner that lists the lock queues of one namespace on a Redis server or cluster."""
 
     # Each method is a generator: it yields requests, and is sent their replies.
 
@@ -48,7 +48,7 @@ class TurnstileListing:
             page = yield from self.page(prefix, page.next)
 
     def page(self, prefix: str, start: str) -> Operation[Page]:
-        """Return one page of the queues whose name starts with ``prefix``."""
+        """Return one page of the lock queues in Redis that match ``prefix``, beginning at the cursor ``start``."""
         # `start` is '' for the first page, and for each other page the attribute `next` of the page before it.
         if not self._keys.clustered:
             cursor, found = yield from self._scan(None, start or "0", prefix)
@@ -58,7 +58,8 @@ class TurnstileListing:
         host, _, port = where.rpartition(":")
         first = host, int(port or 0)
         left = [node for node in primaries if node >= first]
-        if not left:  # all nodes that were not listed yet have left the cluster
+        if not left:
+            # The nodes that remained to be scanned have all left the cluster since the previous page was read.
             return Page(())
         node, *later = left
         cursor, found = yield from self._scan(node, cursor if node == first else "0", prefix)
@@ -67,7 +68,9 @@ class TurnstileListing:
         return Page(found, f"{node[0]}:{node[1]} {cursor}")
 
     def _scan(self, node: Address | None, cursor: str, prefix: str) -> Operation[tuple[str, tuple[Listed, ...]]]:
-        """Find queues with the Redis command SCAN. Return them and the cursor for the next call."""
+        """Run one SCAN step on a Redis server to find the lock queues whose names begin with ``prefix``. Return the
+        next cursor (empty at the end) and the queues found.
+        """
         scan = pack("SCAN", cursor, "MATCH", self._pattern, "COUNT", SCANNED)
         body = scan if node is None else NodeCommand(node, scan)
         ((after, keys),) = _without_errors((yield [Request("list", body, same)]))
@@ -86,7 +89,9 @@ class TurnstileListing:
         batches = [addresses[start : start + size] for start in range(0, len(addresses), size)]
         requests = [Request("list", self._count_claims(batch), check_layout) for batch in batches]
         counts: list[list[int]] = list(itertools.chain.from_iterable(_without_errors((yield requests))))
-        locks = [i for i, (capacity, *_) in enumerate(counts) if capacity < 0]  # these are stored in another layout
+        # Exclusive locks are stored in a different format, which the first request reports as a negative capacity.
+        # Count their holders and waiters with a second request.
+        locks = [i for i, (capacity, *_) in enumerate(counts) if capacity < 0]
         if locks:
             parts = [[addresses[i] for i in locks[start : start + size]] for start in range(0, len(locks), size)]
             requests = [Request("list", self._count_in_locks(part), check_layout) for part in parts]

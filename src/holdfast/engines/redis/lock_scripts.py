@@ -191,8 +191,9 @@ local function forget()
 end
 """
 
-# The fourth argument is 1 for a claim that does not wait, and 2 if the client expects a queue, so that the number of
-# fields need not be read. The reply to an admitted claim ends with 0 instead of -1 if it is stored in the field ``l``.
+# This script acquires an exclusive lock or joins its queue. ARGV[4] is 1 if the client will not wait. It is 2 if the
+# client expects other clients in the queue, which lets the script skip HLEN. When the lock is granted, the reply ends
+# with 0 if the holder is stored in the hash field ``l``, and with -1 otherwise.
 ENTER_LOCK = Script(
     _CONSTANTS,
     _TIME,
@@ -324,8 +325,8 @@ return existed
 """,
 )
 
-# Renew claims. For each there are a key and three arguments: its id, its ttl, and its ttl and channel as its record has
-# them.
+# This script renews several exclusive locks. For each lock it takes one key and three arguments: the id of the client's
+# queue entry, the TTL, and the TTL and notification channel together, encoded as in the stored entry.
 RENEW_LOCKS = Script(
     _CONSTANTS,
     _TIME,

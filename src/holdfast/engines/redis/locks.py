@@ -41,7 +41,9 @@ def expects_older() -> bool:
 
 
 def with_argument(call: ScriptCall, argument: bytes) -> ScriptCall:
-    """Return a call of a Lua script with one more argument, which is given encoded."""
+    """Return a copy of the Lua script call ``call`` with ``argument`` appended. The argument must already
+    be in the Redis wire format.
+    """
     return ScriptCall(call.script, call.count + 1, call.rest + argument)
 
 
@@ -60,7 +62,9 @@ class LockCall(ScriptCall):
     requests: LockRequests
 
     def other(self) -> ScriptCall:
-        """Return the same call for the layout of the first release."""
+        """Return the equivalent script call for a lock that is stored in the older Redis data format
+        of holdfast's first release.
+        """
         raise NotImplementedError
 
     def replacement(self) -> ScriptCall:
@@ -69,7 +73,7 @@ class LockCall(ScriptCall):
 
 
 class PlainLockCall(LockCall):
-    """A call that releases or shows an exclusive lock."""
+    """A call of a Lua script that releases an exclusive lock on Redis, or reads who holds it and who waits for it."""
 
     __slots__ = ("_build_other",)
 
@@ -109,12 +113,16 @@ class EnterCall(LockCall):
     def parse(self, reply: bytes) -> ClaimStatus:
         """Parse the reply to a request for a lock. Raises `Misuse` if the lock has a different capacity."""
         if reply[:2] == b"1 " and reply[-4:] == b" 0 0":
-            # The claim is alone, so it can be released by the shortest request until it expires.
+            # This client got the lock, and nobody else is in the queue. Remember that, because until the lease expires,
+            # the lock can be released with a shorter request.
             keys, claim = self.keys, self.claim
             keys.alone, keys.alone_until, keys.queues = claim.id, now() + claim.ttl_s, False
             return ClaimStatus(State.ADMITTED, int(reply[2:-4]))
         if reply in (AS_LOCK, AS_OTHERS):
-            raise Unavailable(f"{self.turnstile.address} was stored in another layout by others meanwhile")
+            raise Unavailable(
+                "the lock request failed, because other clients changed the format in which "
+                f"{self.turnstile.address} is stored on Redis while the request was in progress"
+            )
         status = parse_entered(self.turnstile, reply)
         self.keys.queues = status.state is State.WAITING
         return status
@@ -123,7 +131,8 @@ class EnterCall(LockCall):
 class ReleaseAlone(FieldRemoval):
     """The Redis command that releases a lock for which no other client waits."""
 
-    # If others wait, or the lease has ended, the call that leaves the queue replaces it.
+    # If other clients are waiting, or the lease has ended, this command is not enough, and the full script for leaving
+    # the queue is sent instead.
 
     __slots__ = ("claim_id", "ready", "requests", "turnstile")
 
@@ -140,7 +149,11 @@ class ReleaseAlone(FieldRemoval):
 
 
 class OlderCall(ScriptCall):
-    """A call for an exclusive lock in the layout of the first release. ``then`` is the same for the new layout."""
+    """A Lua script call on an exclusive lock that is stored in the format of holdfast's first release.
+
+    ``then`` is the equivalent call for the new format. It is sent instead if the server replies that
+    the lock uses that format.
+    """
 
     __slots__ = ("then",)
 
@@ -158,7 +171,8 @@ class OlderCall(ScriptCall):
 class LockRequests:
     """Builds the requests to Redis that acquire, renew and release exclusive locks."""
 
-    # `enter`, `leave` and `look` build the calls for other turnstiles.
+    # Exclusive locks normally have their own storage format, but one may also be stored in the general queue format
+    # that semaphores use. For such a lock, the callbacks `enter`, `leave` and `look` build the script calls.
 
     def __init__(
         self,
@@ -174,7 +188,9 @@ class LockRequests:
         """Whether requests begin with the layout of the first release."""
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
-        """Return the request to acquire a lock, or to join its queue."""
+        """Build the request that acquires the exclusive lock ``turnstile`` for ``claim``. If the lock is taken, the
+        request joins its queue, unless ``nowait`` is set.
+        """
         keys = self._keys.of_lock(turnstile.address)
         about = ("1" if nowait else "2" if keys.queues else "0", *claim[2:])
         if about != keys.last:
@@ -193,7 +209,10 @@ class LockRequests:
         return Request("leave", self.leave_call(turnstile, claim_id, tombstone), parse_bool)
 
     def leave_call(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> ScriptCall:
-        """Return the call of the Lua script that releases a lock."""
+        """Build the invocation of the Lua script that releases an exclusive lock on Redis.
+
+        With ``tombstone``, Redis remembers the release, so that a delayed request cannot take the lock again.
+        """
         keys, id = self._keys.of_lock(turnstile.address), claim_id.encode()
         packed = b"%b$%d\r\n%b\r\n%b" % (keys.both, len(id), id, _YES if tombstone else _NO)
         other = partial(self._leave_other, turnstile, claim_id, tombstone)
@@ -219,7 +238,11 @@ class LockRequests:
 
 
 def _pack_arguments(way: str, ttl_s: float, inbox: str, owner: str, payload: bytes) -> bytes:
-    """Encode the arguments of a request to acquire a lock."""
+    """Encode the arguments of the Lua script that acquires an exclusive lock.
+
+    ``way`` is "1" if the client will not wait, "2" if it had to queue for this lock last time, and "0" otherwise.
+    ``inbox`` is the client's address for notifications.
+    """
     ttl = _milliseconds(ttl_s)
     record = b"".join(map(_pack_raw, (ttl, _channel(inbox), owner.encode(), payload)))
     return bulk(ttl) + bulk(record) + bulk(way)

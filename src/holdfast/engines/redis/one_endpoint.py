@@ -24,10 +24,14 @@ PROBES = 16
 
 
 def adapt_keys(keys: RedisKeys, start: Callable[[], Operation[T]]) -> Operation[T]:
-    """Run an operation on a Redis server that may accept only keys of one hash slot in each script call."""
-    # If the server refuses script calls with keys of different hash slots, change the keys and repeat it. `start`
-    # returns the operation. Raises `Unsupported` if the server keeps only some of the hash slots, as a single node of a
-    # cluster does.
+    """Run the operation that ``start`` returns, switching to cluster-style key names if Redis
+    reports a CROSSSLOT error.
+
+    Some servers look like a single Redis, but accept only keys of one hash slot in each script call.
+    """
+    # `start` creates the operation. If the server refuses a script call because its keys span several hash slots,
+    # switch `keys` to the naming scheme for clusters and run the operation again. Raises `Unsupported` if the server
+    # serves only some of the hash slots, as a single node of a cluster does.
     names = keys.of_turnstile
     try:
         return (yield from start())

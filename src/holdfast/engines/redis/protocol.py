@@ -60,7 +60,7 @@ class CrossSlot(Unsupported):
     """Raised if a server refuses a script call with keys in several hash slots."""
 
 
-# -- packing
+# The following code encodes commands in the Redis wire protocol.
 
 
 def bulk(value: str | bytes) -> bytes:
@@ -107,7 +107,7 @@ class ScriptCall:
 class FieldRemoval(ScriptCall):
     """A Redis command that deletes a field of a hash."""
 
-    # `rest` has the key and the field.
+    # The inherited attribute `rest` holds the encoded arguments of HDEL: the key and the field.
 
     __slots__ = ()
 
@@ -142,8 +142,8 @@ def following(body: Any, reply: Any) -> ScriptCall | None:
 
 def to_resend(bodies: list[Any], replies: Sequence[Any]) -> list[int]:
     """Return which requests to repeat, because the server did not know their Lua scripts."""
-    # If another request has to follow because of a reply, it takes its place in `bodies`. A WAIT command (it waits for
-    # replicas) after a request that is sent again has to be repeated, too.
+    # Two other kinds of request are also resent. If the server refused a script call that has a fallback, the fallback
+    # replaces it in `bodies`. A WAIT command (for replicas) is resent if the request just before it is.
     again: list[int] = []
     for i, reply in enumerate(replies):
         if other := following(bodies[i], reply):
@@ -167,9 +167,6 @@ def pack_with_sources(bodies: Sequence[Any]) -> bytes:
     return b"".join(payload)
 
 
-# -- parsing
-
-
 class ReplyParser:
     """Parses the replies of a Redis server. The data may arrive in pieces of any size."""
 
@@ -178,20 +175,20 @@ class ReplyParser:
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
         self._size = 0
-        # How many bytes the next reply has at least. Nothing is parsed before they have arrived.
+        # This is the minimum size of the next reply in bytes. Parsing waits until that many bytes have arrived.
         self._need = 0
         # Incomplete arrays, each with its final length, the outermost first.
         self._open: list[tuple[list[Any], int]] = []
 
     @property
     def is_idle(self) -> bool:
-        """Whether all received replies were read completely."""
+        """Whether the parser is between replies, with no partly received reply in its buffer."""
         return not (self._pieces or self._open)
 
     def read_one(self, piece: bytes) -> Any:
         """Return the only reply in received data if it is a short text or a number, or else None."""
-        # This is the quickest way to read most replies. After None, call `feed` with the same data. Earlier replies
-        # must have been read completely.
+        # This is a fast path for the most common replies. If it returns None, pass the same data to `feed`. It may only
+        # be used when no earlier reply is partly parsed.
         if piece[-2:] != b"\r\n":
             return None
         kind = piece[:1]
@@ -215,7 +212,7 @@ class ReplyParser:
         while (end := data.find(b"\r\n", at)) >= 0:
             kind, line, stop = data[at], data[at + 1 : end], end + 2
             value: Any
-            if kind == 36:  # $
+            if kind == 36:  # "$" starts a bulk string
                 size = int(line)
                 if size < 0:
                     value = None
@@ -225,13 +222,13 @@ class ReplyParser:
                         self._need = stop - at
                         break
                     value = data[end + 2 : stop - 2]
-            elif kind == 58:  # :
+            elif kind == 58:  # ":" begins an integer
                 value = int(line)
-            elif kind == 43:  # +
+            elif kind == 43:  # "+" begins a simple string
                 value = line
-            elif kind == 45:  # -
+            elif kind == 45:  # 45 is "-", which begins an error reply.
                 value = ErrorReply(line.decode(errors="replace"))
-            elif kind == 42:  # *
+            elif kind == 42:  # "*" starts an array
                 value, count = [], int(line)
                 if count > 0:
                     at = stop = _read_strings(data, stop, value, count)
@@ -258,12 +255,14 @@ class ReplyParser:
 
 
 def _read_strings(data: bytes, at: int, items: list[Any], count: int) -> int:
-    """Parse the strings of a Redis array."""
-    # Returns the index after the last complete string.
+    """Parse up to ``count`` bulk strings of a Redis array reply from ``data``, starting at the index ``at``,
+    and append them to ``items``.
+    """
+    # Returns the index in `data` just after the last complete string.
     find, append, size = data.find, items.append, len(data)
     for _ in range(count):
         end = find(b"\r\n", at)
-        if end < 0 or data[at] != 36:  # $
+        if end < 0 or data[at] != 36:  # 36 is "$", which begins a bulk string.
             break
         length = int(data[at + 1 : end])
         if length < 0:
@@ -284,15 +283,15 @@ entry."""
 
 
 def parse_signals(message: bytes, address: str | None) -> Iterable[Signal]:
-    """Return the changes of locks that a published message reports."""
-    # `address` is the address of a queue if the message was published because that queue changed. It is '' for messages
-    # to this client.
+    """Parse a Redis pub/sub message into the notifications about locks that it carries."""
+    # If the message was published on the channel for changes of a lock's queue, `address` is the address of that queue.
+    # It is '' for a message sent directly to this client.
     if address:
         return (Signal(model.CHANGED, address),)
     return [Signal(kind, message[1:].decode()) for kind in _SIGNALS.get(message[:1], ())]
 
 
-# -- errors
+# The following functions convert Redis error replies to holdfast's exceptions.
 
 
 def reply_or_error(reply: Any) -> Any:

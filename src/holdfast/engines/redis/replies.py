@@ -27,10 +27,14 @@ def ignore(reply: Any) -> None:
 
 
 def check_layout(reply: Any) -> Any:
-    """Return the reply of a Lua script. Raise `Misuse` if this release cannot read the stored data."""
+    """Return the reply of a Lua script unchanged, unless it reports that the data in Redis have an incompatible format.
+
+    In that case, which means that another release of holdfast wrote them, raise `Misuse`.
+    """
     if type(reply) is bytes and reply[:2] == b"L ":
-        # What follows a point distinguishes layouts that one release uses side by side.
-        raise other_layout("what is stored here", reply[2:].decode().partition(".")[0], LAYOUT)
+        # The reply names the version of the stored data's format. Ignore any part after a dot, which only tells apart
+        # formats that one release uses side by side.
+        raise other_layout("the data stored in Redis", reply[2:].decode().partition(".")[0], LAYOUT)
     return reply
 
 
@@ -39,7 +43,9 @@ def parse_bool(reply: Any) -> bool:
 
 
 def parse_entered(turnstile: Turnstile, reply: bytes) -> ClaimStatus:
-    """Parse the reply to a request to join the queue of a lock."""
+    """Parse Redis's reply to a request to join the queue of the lock ``turnstile``, and return whether the client holds
+    the lock or waits, as a `ClaimStatus`.
+    """
     fields = reply.split(b" ")
     if len(fields) != 4:
         if reply == AS_LOCK:
@@ -50,8 +56,10 @@ def parse_entered(turnstile: Turnstile, reply: bytes) -> ClaimStatus:
 
 
 def parse_renewed(ids: list[str]) -> Callable[[bytes], dict[str, ClaimStatus]]:
-    """Return a function that parses the reply to a renewal of several leases."""
-    # The result lacks leases that are stored in another layout.
+    """Return a function that parses Redis's reply to a request that renews the leases ``ids``. The function returns the
+    status of each lease by its id.
+    """
+    # The parsed result omits leases that Redis stores in a different format than this renewal script handles.
 
     def parse(reply: bytes) -> dict[str, ClaimStatus]:
         fields = reply.split(b" ")

@@ -37,7 +37,7 @@ from ...contract import LAYOUT
 
 
 class Script:
-    """A Lua script, encoded as the beginning of an EVALSHA and of an EVAL command."""
+    """A Lua script for Redis, with the encoded beginnings of the EVALSHA and EVAL commands that run it."""
 
     def __init__(self, *parts: str) -> None:
         lines = "\n".join(part.strip() for part in parts).split("\n")

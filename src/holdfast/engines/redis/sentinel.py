@@ -50,18 +50,18 @@ Answer = tuple[Any, Any]
 
 
 def first_reply(replies: Sequence[Any]) -> Any:
-    """Return the first of several replies, or the first error among them."""
+    """Return the first error in ``replies`` if there is one, and otherwise the first reply."""
     return next((one for one in replies if isinstance(one, (ErrorReply, Exception))), replies[0])
 
 
 class PrimarySearch:
     """Finds the primary server of a service by asking the Redis Sentinels."""
 
-    # The next search begins with the Sentinel that knew the primary last.
+    # Each search begins with the Sentinel that most recently named the right primary.
 
     def __init__(self, addresses: SentinelAddresses) -> None:
         self._addresses = addresses
-        # The Sentinel that named the right primary server in the last search comes first.
+        # This list is reordered after each search, so that Sentinels that named the right primary are asked first.
         self._sentinels = list(addresses.sentinels)
         self._primary = ""
         self.answered = False
@@ -69,8 +69,8 @@ class PrimarySearch:
 
     def operation(self, known: str = "") -> Generator[ServerQuery, Answer, Any]:
         """Find the primary server, and return a connection to it."""
-        # `known` is its last known address. This is a generator: it yields the commands to send to servers, and is sent
-        # their answers.
+        # `known` is the primary's last known address. This generator does no I/O itself: it yields the commands to send
+        # to servers, and receives their answers.
         addresses = self._addresses
         command = pack("SENTINEL", "GET-MASTER-ADDR-BY-NAME", addresses.service)
         errors: list[str] = []
@@ -104,13 +104,23 @@ class PrimarySearch:
         if refusal is not None:
             raise refusal
         if ignorant and not self._primary:
-            raise Misuse(f"no service {addresses.service!r} is known to the Sentinel at {', '.join(ignorant)}")
-        raise Unavailable(f"no Sentinel leads to a primary of service {addresses.service!r}: {'; '.join(errors)}")
+            raise Misuse(
+                f"no service {addresses.service!r} is known to the Sentinel at {', '.join(ignorant)}: check the "
+                "name of the service"
+            )
+        raise Unavailable(
+            f"no Sentinel leads to a primary of the Redis service {addresses.service!r}; the attempts to find "
+            f"and reach its primary server failed with: {'; '.join(errors)}"
+        )
 
     def _check(
         self, where: str, witnesses: Sequence[RedisTarget], errors: list[str]
     ) -> Generator[ServerQuery, Answer, Any]:
-        """Return a connection to a server, or None if it is not a primary server."""
+        """Connect to the Redis server at ``where``, and return the connection if the server
+        confirms that it is a primary.
+
+        Otherwise append the reason to ``errors``, and return None.
+        """
         # `witnesses` are the Sentinels that have named this server as the primary.
         host, _, port = where.rpartition(":")
         connection, role = yield ServerQuery(self._addresses.primary.at(host, int(port)), ROLE_AND_PING, 2, 0.6)
@@ -127,7 +137,9 @@ class PrimarySearch:
         return None
 
     def doubt(self) -> None:
-        """Begin the next search for the primary server with another Sentinel."""
+        """Move the Sentinel that is asked first to the end of the list, so that the next search for the Redis primary
+        starts with a different one.
+        """
         self._sentinels = [*self._sentinels[1:], self._sentinels[0]]
 
     def moved_to(self, where: str) -> bool:
@@ -136,8 +148,9 @@ class PrimarySearch:
         return before not in ("", where)
 
     def _ask(self, sentinel: RedisTarget, command: bytes, share: float) -> Generator[ServerQuery, Answer, Any]:
-        """Send a command to a Redis Sentinel, and return the reply or an exception."""
-        # `share` is the part of the remaining time that this may take.
+        """Send a command to a Redis Sentinel, using at most the fraction ``share`` of the remaining time. Return the
+        reply, or an exception object on failure.
+        """
         connection, reply = yield ServerQuery(sentinel, command, 1, share)
         if isinstance(reply, Misuse) and (without_password := without_login(sentinel, reply)):
             connection, reply = yield ServerQuery(without_password, command, 1, share)
@@ -150,9 +163,11 @@ class PrimarySearch:
 
 
 def without_login(sentinel: RedisTarget, refusal: Misuse) -> RedisTarget | None:
-    """Return options for connecting to a Sentinel without a password."""
-    # Return None if the Sentinel refused the connection for another reason. Many Sentinels have no password although
-    # the primary server has one.
+    """Return a copy of a Sentinel's connection options without the user name and password, to try again after the
+    Sentinel rejected them with the error ``refusal``.
+    """
+    # Many Sentinels have no password although the primary server has one. So if a Sentinel rejects the password, try
+    # again without logging in. For any other error, return None.
     if "without any password" not in str(refusal) and "WRONGPASS" not in str(refusal):
         return None
     options = {name: value for name, value in sentinel.options.items() if name not in ("username", "password")}
@@ -160,7 +175,7 @@ def without_login(sentinel: RedisTarget, refusal: Misuse) -> RedisTarget | None:
 
 
 def connect_to_primary(search: PrimarySearch, timeout_s: float, known: str = "") -> RedisConnection:
-    """Find the primary server of a service, and return a new connection to it."""
+    """Ask the Redis Sentinels in ``search`` for the current primary server, and return a new connection to it."""
     # `known` is the address of the current primary server, if it is known.
     until = monotonic() + timeout_s
 
@@ -243,7 +258,7 @@ class AsyncSentinelLink(AsyncRedisLink):
 
     async def _refresh(self, timeout_s: float) -> None:
         """Replace an idle connection, because another server may have become the primary."""
-        # If no Sentinel replies, the connection is kept.
+        # If no Sentinel can be reached to say which server is the primary, the idle connection stays in use.
         idle = self._connection
         if idle is None or idle.closed or not idle.is_idle(IDLE_S):
             return

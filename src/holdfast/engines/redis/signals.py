@@ -35,10 +35,10 @@ REMEMBERED_SIGNALS = 1024
 class RedisSubscriber:
     """Receives published messages from one Redis server, in a background thread."""
 
-    # `channels` has the names of the Redis channels to subscribe to. The value of each is the address of the queue
-    # whose changes are published there, or '' for the channel with messages to this client. `resync` is called after
-    # each reconnect, since messages may have been missed. `wake` publishes a message to this client, so that the thread
-    # stops waiting and subscribes to channels that were added.
+    # The keys of `channels` are the Redis channels to subscribe to. Each value is the address of the lock or group
+    # whose changes are published there, or '' for this client's own channel. `resync` is called after each reconnect,
+    # since messages may have been missed. `wake` publishes a message to this client, so that the thread wakes up and
+    # subscribes to newly added channels.
 
     def __init__(
         self,
@@ -55,7 +55,8 @@ class RedisSubscriber:
         self.connection: RedisConnection | None = None
         self._open_connection = open_connection
         self._where = where
-        # Two threads must not use one TLS connection, so only the reading thread writes to it.
+        # Two threads must not use one TLS connection, so only the thread that reads the connection writes to it. Other
+        # threads call `wake` to make that thread subscribe to new channels.
         self._wake = wake
         self._prefix = b"S" if sharded else b""
         self._replies = ReplyParser()
@@ -87,7 +88,9 @@ class RedisSubscriber:
             raise Unavailable(why) from None
         except OSError as error:
             connection.close()
-            raise Unavailable(f"the connection for signals to Redis at {connection.where} broke: {error}") from error
+            raise Unavailable(
+                f"the connection for notifications from Redis at {connection.where} broke: {error}"
+            ) from error
         except BaseException:
             connection.close()
             raise
@@ -101,7 +104,7 @@ class RedisSubscriber:
                     self._receive_all()
             except Exception as error:
                 if not self._closing.is_set():
-                    log.info("connecting again for signals, since the connection to Redis broke: %s", error)
+                    log.info("the connection for notifications from Redis broke, reconnecting: %s", error)
             if self.connection is not None:
                 self.connection.close()
             while not self._closing.is_set():
@@ -111,7 +114,7 @@ class RedisSubscriber:
                     self.resync()
                     break
                 except HoldfastError as error:
-                    log.debug("no connection for signals yet: %s", error)
+                    log.debug("the connection for notifications from Redis cannot be reopened yet, retrying: %s", error)
                     self._closing.wait(pause_s * random.uniform(0.5, 1))
                     pause_s = min(2.0, pause_s * 2)
         if self.connection is not None:
@@ -151,7 +154,7 @@ class RedisSubscriber:
                 self._confirmed.add(reply[1])
                 self._changed.notify_all()
         elif reply[0] == b"sunsubscribe":
-            raise Unavailable("the hash slot moved to another node")
+            raise Unavailable("the Redis cluster ended a subscription, because its hash slot moved to another node")
 
     def _subscribe(self) -> None:
         """Subscribe to the channels that were added, and unsubscribe from those that were removed."""
@@ -184,7 +187,7 @@ class RedisSubscriber:
                 raise Unavailable(f"Redis at {self._where} did not confirm the subscription to changes of {address}")
 
     def remove(self, channel: bytes) -> None:
-        """Unsubscribe from a Redis channel within some seconds."""
+        """Mark a Redis channel as no longer needed. The background thread unsubscribes from it within a few seconds."""
         with self._changed:
             self._channels.pop(channel, None)
 
@@ -192,8 +195,8 @@ class RedisSubscriber:
         """Close the connection, so that the background thread opens a new one."""
         if self.connection is not None:
             with contextlib.suppress(OSError):
-                # Use the plain socket's method, because a TLS socket's method would also change what the reading thread
-                # uses.
+                # Call `socket.socket.shutdown` directly, because `SSLSocket.shutdown` would also discard the TLS state
+                # that the reading thread is still using.
                 socket.socket.shutdown(self.connection.sock, socket.SHUT_RDWR)
 
     def close(self) -> None:
@@ -227,7 +230,7 @@ def trial_publish(prefix: bytes, channels: dict[bytes, str]) -> bytes:
 
 def prefix_after_trial(prefix: bytes, reply: Any) -> bytes:
     if type(reply) is ErrorReply and prefix and "unknown command" in reply.text:
-        return b""  # before version 7, Redis has no sharded channels, and plain channels reach every node
+        return b""  # Redis before 7 has no SPUBLISH, so use plain PUBLISH, which reaches every node
     outcome = reply_or_moved(reply)
     if isinstance(outcome, Exception):
         raise outcome
@@ -235,7 +238,9 @@ def prefix_after_trial(prefix: bytes, reply: Any) -> bytes:
 
 
 def reply_or_moved(reply: Any) -> Any:
-    """Return a reply unchanged, or an exception if it is an error reply."""
+    """Return a Redis reply unchanged, unless it is an error reply such as a cluster's MOVED. In that case return, but
+    do not raise, the matching exception.
+    """
     # The exception is `Unavailable` if another cluster node is responsible now.
     if type(reply) is ErrorReply and reply.text.startswith("MOVED"):
         return Unavailable(f"the hash slot moved to another node: {reply.text}")

@@ -56,7 +56,7 @@ def slot_of(body: ScriptCall) -> int:
 
 
 def slot_of_channel(channel: bytes) -> int:
-    """Return the hash slot of a Redis channel, which decides on the cluster node that serves the channel."""
+    """Return the hash slot of a Redis channel. The slot determines which cluster node serves the channel."""
     return crc_hqx(channel[channel.index(b"{") + 1 : channel.index(b"}")], 0) % SLOTS
 
 
@@ -80,7 +80,8 @@ class SlotMap:
         self._owners: dict[int, Address] = {}
         self._nodes: tuple[Address, ...] = ()
         self._doubtful: set[Address] = set()
-        self._left: set[Address] = set()  # nodes that need a new connection before the next request
+        # These cluster nodes must be reconnected before the next request is sent to them.
+        self._left: set[Address] = set()
 
     @property
     def primaries(self) -> list[Address]:
@@ -88,18 +89,21 @@ class SlotMap:
 
     def known_nodes(self) -> list[Address]:
         """Return the addresses of all known nodes of the Redis cluster."""
-        # Ask known nodes first, in random order, then the configured nodes, and last the nodes that failed.
+        # The list is in the order in which to try the nodes: those discovered from the cluster (shuffled), then the
+        # configured seed nodes, and last any that have failed.
         nodes = list(self._nodes)
         random.shuffle(nodes)
         return sorted(dict.fromkeys([*nodes, *self._cluster.seeds]), key=self._doubtful.__contains__)
 
     def doubt(self, node: Address) -> None:
-        """Record that a cluster node failed to execute a request, so that the hash slots are assigned anew."""
+        """Record that a request to this cluster node failed, and mark the map of hash slots as
+        stale so that it is reloaded.
+        """
         self._doubtful.add(node)
         self.stale = True
 
     def leave(self, node: Address) -> None:
-        """Record that a new connection to this cluster node is needed."""
+        """Stop using the current connection to this cluster node: the next request to the node opens a new one."""
         self._left.add(node)
 
     def batch(self, node: Address, bodies: Sequence[Any], share: float = 1.0) -> NodeBatch:
@@ -153,8 +157,8 @@ class SlotMap:
 
 def load_slots(slots: SlotMap) -> Generator[list[NodeBatch], list[list[Any]], None]:
     """Ask the nodes of a Redis cluster which node keeps which hash slots."""
-    # The first reply that covers all hash slots is used, or else the one that covers the most. Raises `Misuse` if a
-    # node is not part of a cluster or refuses the command, and `Unavailable` if no node replies.
+    # The first reply that covers all hash slots is used; if there is none, the one that covers the most slots. Raises
+    # `Misuse` if a node is not part of a cluster or refuses CLUSTER SLOTS, and `Unavailable` if no node replies.
     errors: list[str] = []
     incomplete: list[tuple[int, Any, Address]] = []
     for node in slots.known_nodes():
@@ -211,10 +215,13 @@ def route(slots: SlotMap, bodies: Sequence[Any]) -> Generator[list[NodeBatch], l
                 reply = replies[i] = answer[position]
                 if type(bodies[i]) is WaitCommand:
                     if pending and pending[-1] == i - 1:
-                        # WAIT is about the request before it, so send both again.
+                        # Redis's WAIT command waits for the preceding command to be replicated. That command is being
+                        # resent, so resend WAIT with it.
                         pending.append(i)
                 elif i in asked and (other := following(bodies[i], reply)) is not None:
-                    # The node's link does this for requests that were not redirected.
+                    # Redis refused this script call with a reply that calls for a different script (`other`).
+                    # The node's connection normally sends that replacement itself, but not after an ASK
+                    # redirection, so queue it here.
                     bodies[i], ask_at[i] = other, asked[i]
                     pending.append(i)
                 elif type(reply) is ErrorReply:
@@ -272,7 +279,10 @@ def _group_by_node(
 
 
 def _explain(body: Any, reply: Any) -> Any:
-    """Return the reply to a request, or a clearer exception if no cluster node could execute it."""
+    """Return ``reply`` unchanged, unless it shows that no cluster node could execute the request ``body``.
+
+    In that case, return an `Unavailable` error that explains the problem with the request's hash slot.
+    """
     if type(reply) is ErrorReply and reply.text.partition(" ")[0] in ("MOVED", "ASK"):
         return Unavailable(f"the cluster keeps moving the hash slot of this name: {reply.text}")
     if type(reply) is Unavailable and isinstance(body, ScriptCall):

@@ -106,9 +106,9 @@ def _refuse_misread(url: str) -> None:
         parts = urlsplit(url)
         host, port = parts.hostname, parts.port
     except ValueError:
-        return  # redis-py refuses such a URL
+        return  # No error is needed here, because redis-py itself rejects a URL that cannot be parsed.
     if "#" in rest or (scheme != "unix" and "@" in parts.path):
-        raise Misuse(f"this {scheme}:// URL is not valid; {_PASSWORD}")
+        raise Misuse(f"this {scheme}:// URL is not valid, perhaps because of an unescaped character; {_PASSWORD}")
     options = parse_options(parts.query)
     if scheme == "unix":
         form = "unix:///run/redis.sock?db=1"

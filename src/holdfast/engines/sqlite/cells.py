@@ -10,14 +10,16 @@ from collections.abc import Sequence
 
 from ...model import CellReply, CellSnapshot, Change, Fence
 
-# The row with this key has the cell's value. The keys of entries are never empty.
+# A cell's main value is stored in the same table as its keyed entries, under the empty key, which no entry can have.
 _VALUE = ""
 _CELL = "SELECT turnstile, token, claim, opening, version, op_id, op_applied FROM cell WHERE name = ?"
 _ENTRY = "SELECT value FROM entry WHERE cell = ? AND key = ?"
 
 
 def open_cell(db: sqlite3.Connection, name: str, fence: Fence) -> CellReply:
-    """Let only the holder of a lease write a cell (a stored value) from now on, and return the value."""
+    """Open a cell (a stored value) for writing, and return a reply with its value. From now on, only the lease that
+    ``fence`` identifies may write to it.
+    """
     # The cell is created if it is missing. Later writes under older leases are refused.
     row = db.execute(_CELL, (name,)).fetchone()
     if row is None:
@@ -48,7 +50,9 @@ def put(
     value: bytes | None,
     changes: Sequence[Change],
 ) -> CellReply:
-    """Write to a cell (a stored value) unless somebody else has changed it since."""
+    """Write to a cell (a value that only a lock's holder may write), unless another client has opened or written it
+    since the caller last did.
+    """
     # `fence` identifies the lease under which the caller may write, and `version` is the last version that the caller
     # knows. `op_id` identifies the write, so that a repeated request does not write twice.
     row = db.execute(_CELL, (name,)).fetchone()
@@ -73,7 +77,8 @@ def put(
 
 def read(db: sqlite3.Connection, name: str, keys: Sequence[str] | None, with_value: bool) -> CellSnapshot:
     """Read a cell (a stored value with entries)."""
-    # `keys` are the entries to read; None means all. Without `with_value` only the entries are read.
+    # `keys` names the entries to read, and None means all of them. If `with_value` is False, the
+    # cell's main value is not read.
     row = db.execute(_CELL, (name,)).fetchone()
     if row is None:
         return CellSnapshot()
@@ -93,7 +98,9 @@ def drop(db: sqlite3.Connection, name: str) -> bool:
 
 
 def _change(db: sqlite3.Connection, name: str, change: Change) -> bool:
-    """Apply one change to an entry of a cell (a stored value with entries)."""
+    """Set, create or delete one entry of the cell (a stored value with entries) called
+    ``name``, as ``change`` specifies.
+    """
     # Return False if nothing had to be changed.
     if change.value is None:
         return db.execute("DELETE FROM entry WHERE cell = ? AND key = ?", (name, change.key)).rowcount > 0

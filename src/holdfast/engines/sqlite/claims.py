@@ -39,12 +39,14 @@ FROM claim WHERE turnstile = ? AND token > ? ORDER BY token
 class StoredTurnstile(NamedTuple):
     """The stored state of the queue of a lock."""
 
-    # The capacity of the first waiting client, or of the last admitted client if none waits.
+    # `capacity` is the lock's number of permits. Clients may specify different numbers, so this is the one given by the
+    # first waiting client or, if none is waiting, by the most recent holder.
     capacity: int
-    announces: int  # 1 if other clients are notified when a client joins or leaves, else 0
-    load: int  # the total weight of the admitted clients
-    frontier: int  # the token of the last admitted client
-    # All clients up to this token have been notified that other clients wait.
+    # This is 1 if watching clients are notified whenever a client joins or leaves the queue, and 0 otherwise.
+    announces: int
+    load: int  # This is how much of the lock's capacity its current holders use: the sum of their weights.
+    frontier: int  # The fencing token of the last client in the queue that was granted the lock.
+    # Every holder whose fencing token is at most this number has been told that other clients are waiting for the lock.
     wanted: int
 
 
@@ -75,7 +77,7 @@ class ClaimsTransaction:
         self.outbox: dict[str, list[Signal]] = {}
         self.watches: list[tuple[str, Signal, set[str] | None]] = []
 
-    # -- expiry and admission
+    # The following methods remove expired entries from a lock's queue, and grant the lock to the next clients.
 
     def _sweep(self, address: str) -> StoredTurnstile | None:
         """Remove expired clients from the queue of a lock, and give the lock to the next ones."""
@@ -94,7 +96,7 @@ class ClaimsTransaction:
 
     def _remove(self, address: str, stored: StoredTurnstile, rows: Iterable[Row]) -> StoredTurnstile | None:
         """Remove clients from the queue of a lock, and give the lock to the next ones."""
-        # Return the queue, or None if it is empty.
+        # Returns the updated state of the queue, or None if the queue is now empty.
         db, load, frontier = self.db, stored.load, stored.frontier
         resizable, capacity = self._is_resizable(address), stored.capacity
         for token, weight in rows:
@@ -109,14 +111,14 @@ class ClaimsTransaction:
         blocked = False
         for token, weight, claim_id, inbox, size in waiting:
             if resizable:
-                # The first release of holdfast did not store the capacity. A value below the weight would block the
-                # client for ever.
+                # Entries written by the first release of holdfast have no capacity of their own (`size`). For them, use
+                # the previous capacity, but at least the entry's weight, or the client would wait forever.
                 capacity = size or max(capacity, weight)
             if load + weight > capacity:
                 blocked = True
                 break
             if self._is_alive(inbox):
-                # Skip a process that has died, because it would hold the lock until its lease ends.
+                # Grant the lock only to a live process. A dead one would hold it until its lease expires.
                 load, frontier = load + weight, token
                 admitted.append((inbox, claim_id))
             else:
@@ -145,7 +147,11 @@ class ClaimsTransaction:
         return address.startswith(_RESIZABLE, len(self.prefix))
 
     def _add_size(self, address: str, stored: StoredTurnstile, token: int, capacity: int) -> StoredTurnstile:
-        """Record that a client waits for a semaphore with a different number of permits."""
+        """Store the number of permits (``capacity``) that the waiting client with this ``token`` has
+        specified for a semaphore.
+
+        If that client is first in line, the semaphore is resized to that number. Return the semaphore's updated record.
+        """
         self.db.execute("INSERT INTO size VALUES (?, ?, ?)", (address, token, capacity))
         if capacity == stored.capacity or self._first_waiting(address, stored) != token:
             return stored
@@ -189,7 +195,7 @@ class ClaimsTransaction:
             ).fetchone()
         return ClaimStatus(State.WAITING, token, check_in_s=ends - self.now)
 
-    # -- processes that have died
+    # The following methods find processes that have died, and remove their entries from the lock queues.
 
     def _is_alive(self, inbox: str) -> bool:
         known = self.alive.get(inbox)
@@ -198,8 +204,9 @@ class ClaimsTransaction:
         return known
 
     def _other_processes(self, address: str, before: int | None) -> set[str]:
-        """Return the ids of other processes that have or want a lock."""
-        # With `before`, return only those with a lower token.
+        """Return the ids of the other processes that hold or wait for the lock at ``address``."""
+        # If `before` is given, return only processes that are ahead in the queue, with a fencing
+        # token lower than `before`.
         rows = self.db.execute(
             "SELECT inbox FROM claim WHERE turnstile = ? AND token < ? ORDER BY token LIMIT ?",
             (address, 1 << 62 if before is None else before, CHECKED_AHEAD if before is not None else MAX_EXPIRED),
@@ -217,10 +224,12 @@ class ClaimsTransaction:
             ).fetchall()
         return self._remove(address, stored, rows)
 
-    # -- signals
+    # The following methods prepare the notifications that tell clients about changes to their locks.
 
     def _signal_wanted(self, address: str, stored: StoredTurnstile) -> StoredTurnstile:
-        """Notify the holders of a lock that another client waits for it."""
+        """Notify the holders of the lock at ``address`` that another client is waiting for it. Return the lock's
+        database row, ``stored``, updated to record that.
+        """
         # Each holder is notified only once.
         if stored.wanted >= stored.frontier:
             return stored
@@ -241,7 +250,7 @@ class ClaimsTransaction:
         if inbox:
             self.outbox.setdefault(inbox, []).append(signal)
 
-    # -- rows
+    # The following methods read and write single rows of the database.
 
     def _update(self, address: str, stored: StoredTurnstile) -> StoredTurnstile:
         self.db.execute(

@@ -30,7 +30,7 @@ elif sys.platform == "darwin":  # on macOS, CLOCK_MONOTONIC does not stop while 
         return time.clock_gettime(time.CLOCK_MONOTONIC)
 
 else:
-    # On other systems, only the wall clock is certain to be the same in all processes.
+    # On systems other than Linux and macOS, only the wall clock is guaranteed to be the same in all processes.
     now = wall
 
 

@@ -60,7 +60,8 @@ class SqliteFile:
         self.file = NO_FILE
         self._check_at = 0.0
         self._closed = False
-        # The lock itself knows its owner. A separate variable could become wrong by a KeyboardInterrupt.
+        # An RLock knows which thread owns it. A separate variable for the owner could be left out of
+        # date by a KeyboardInterrupt.
         self._lock = threading.RLock()
         self._commits = 0
         self._checkpointing = threading.Lock()
@@ -72,12 +73,17 @@ class SqliteFile:
 
     @property
     def is_stand_in(self) -> bool:
-        """Whether an empty database in memory is used, because the file does not exist."""
+        """Whether an empty in-memory database is being used in place of the SQLite file,
+        because the file does not exist.
+        """
         return not self._creates and self.file == NO_FILE
 
     @property
     def is_used_by_this_thread(self) -> bool:
-        """Whether the calling thread is in a transaction on the file that a signal handler has interrupted."""
+        """Whether the calling thread is already in a transaction on this SQLite file.
+
+        That happens when a signal handler interrupts a transaction and then uses the file itself.
+        """
         return self._lock._is_owned()  # type: ignore[attr-defined, no-any-return]
 
     def run(self, work: Callable[[sqlite3.Connection], T], timeout_s: float, *, wait: bool = True) -> T:
@@ -131,13 +137,18 @@ class SqliteFile:
             self._roll_back_unfinished()
 
     def _set_aside_interrupted(self) -> None:
-        """Roll back this thread's interrupted transaction, because the file takes one at a time."""
-        # It is repeated on another connection once the signal handler has returned.
+        """Roll back the transaction that a signal handler has interrupted in this thread, so that
+        the handler can run its own.
+
+        The SQLite file allows only one such transaction at a time.
+        """
+        # The interrupted transaction is retried on another connection after the signal handler that
+        # interrupted it has returned.
         connection = self._connection
         if connection is not None and connection.in_transaction:
             try:
-                # After the signal handler, the interrupted code still has this connection. It must not write outside
-                # its transaction.
+                # When the signal handler returns, the code that it interrupted will continue on this connection. Make
+                # the connection read-only, so that this code cannot write after its transaction was rolled back.
                 connection.execute("PRAGMA query_only = ON")
                 connection.execute("ROLLBACK")
             except sqlite3.Error as error:
@@ -169,14 +180,18 @@ class SqliteFile:
                 return result
             except BaseException as error:
                 if connection is not None and connection is not self._connection:
-                    # A signal handler has rolled this transaction back, so repeat it on a new connection.
+                    # A signal handler interrupted this transaction, and rolled it back in order to use the database
+                    # itself. Retry the transaction on a new connection.
                     connection.close()
                     if isinstance(error, Exception):
                         continue
                 if isinstance(error, sqlite3.Error):
                     raise self._translate(error, committing) from error
                 raise
-        raise Unavailable(f"signal handlers interrupted {MAX_ATTEMPTS} attempts of one transaction on {self.path}")
+        raise Unavailable(
+            f"signal handlers interrupted {MAX_ATTEMPTS} attempts of one transaction on {self.path}; each was "
+            "rolled back, and the transaction was given up"
+        )
 
     def _checkpoint(self) -> None:
         """Copy SQLite's write-ahead log to the main file. This runs in a thread, since it waits for the disk."""
@@ -259,20 +274,19 @@ class SqliteFile:
         self._check_at = 0.0
         if self._lock.acquire(timeout=timeout_s):
             try:
-                # A signal handler may close the client while it interrupts a transaction.
+                # This may be running in a signal handler that interrupted a transaction, which
+                # must then be set aside first.
                 self._set_aside_interrupted()
                 self._drop_connection()
             finally:
                 self._lock.release()
 
-    # -- forks
-    #
-    # A child process would inherit SQLite's record of locked files, which is wrong there. So close all files before a
-    # fork.
+    # The following methods handle forks. A child process would inherit SQLite's record of which files it has locked,
+    # and that record is wrong in the child. So all files are closed before a fork.
 
     def close_for_fork(self) -> bool:
         """Close the connection before a fork, because a child process must not inherit it."""
-        # Return False if a transaction did not end in time.
+        # The result is False if the connection could not be closed, because a running transaction did not end in time.
         if self._lock._is_owned() or not self._lock.acquire(timeout=FORK_S):  # type: ignore[attr-defined]
             return False
         if not self._checkpointing.acquire(timeout=FORK_S):
@@ -287,8 +301,8 @@ class SqliteFile:
 
     def after_fork_in_child(self, was_closed: bool) -> None:
         """Make this object unusable in a forked child process."""
-        # `was_closed` says whether the connection was closed before the fork. If it was not, the child process can
-        # never open the SQLite file again.
+        # `was_closed` says whether the SQLite connection was closed before the fork. If it was still open, the child
+        # process must never open this SQLite file again.
         self._lock = threading.RLock()
         self._checkpointing = threading.Lock()
         self._closed = True

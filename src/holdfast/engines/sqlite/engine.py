@@ -72,13 +72,17 @@ def default_url() -> str:
 
 
 def default_scope() -> str:
-    """Return as text which processes share the default SQLite file with this one."""
-    # These are all processes of this machine, unless HOME or XDG_STATE_HOME leads this one to an unusual folder.
+    """Describe which processes use the same default SQLite file as this one, and so share its locks. The
+    result is usually ``"machine"``.
+    """
+    # Normally all processes on this machine share the file. The exception is a process in which HOME or XDG_STATE_HOME
+    # points to an unusual folder.
     try:
         import pwd
 
         usual = _state_folder(Path(pwd.getpwuid(os.geteuid()).pw_dir))
-    except (ImportError, KeyError):  # Windows, or a container that does not know this user
+    except (ImportError, KeyError):
+        # The module pwd is missing on Windows, and a container may have no passwd entry for this user.
         return "machine"
     if os.path.realpath(usual) == os.path.realpath(default_path().parents[1]):
         return "machine"
@@ -114,14 +118,19 @@ class SqliteEngine:
         if rest == "":
             return cls(default_path(), namespace)
         if rest == "/:memory:":
-            raise Misuse("sqlite:///:memory: is not supported: for an engine in memory connect to memory://")
+            raise Misuse("sqlite:///:memory: is not supported: to keep locks in memory, connect to memory:// instead")
         if not rest.startswith("/") or rest.endswith("/") or "?" in rest:
             raise Misuse(
-                f"{url!r}: sqlite:// takes the absolute path of a file and no options, sqlite:///path/to/file.db"
+                f"{url!r} is not a valid SQLite URL: sqlite:// takes the absolute path of a file and no "
+                "options, as in sqlite:///path/to/file.db"
             )
         if rest.lstrip("/")[:1] in ("~", "$"):
-            # In a crontab, for example, nothing replaces them, so other processes would use another file.
-            raise Misuse(f"{url!r}: ~ and variables are not replaced here: write the path of the file, from / on")
+            # A leading ~ or $VAR was not expanded, as happens in a crontab. Taken literally, it would name a different
+            # file than the one that other processes use.
+            raise Misuse(
+                f"{url!r}: ~ and variables such as $HOME are not expanded in a sqlite:// URL: write the "
+                "absolute path of the file"
+            )
         if "%" in rest:
             from urllib.parse import unquote  # imported here, so that programs without such a URL start faster
 

@@ -14,7 +14,7 @@ from ...errors import Misuse, Unsupported, other_layout
 from ...private_files import give_to_owner, make_file, make_folder
 from . import clock
 
-APPLICATION_ID = 0x486F6C64  # "Hold" in ASCII
+APPLICATION_ID = 0x486F6C64  # SQLite's `application_id` marks a file as holdfast's. The value is "Hold" in ASCII.
 
 NETWORK = frozenset(
     {"9p", "afpfs", "afs", "beegfs", "ceph", "cifs", "coda", "davfs", "drvfs", "fakeowner", "gfs", "gfs2"}
@@ -25,7 +25,8 @@ NETWORK = frozenset(
 
 Docker Desktop shows the folders of its host as ``fakeowner``."""
 
-# Claims refer to their queue by its address instead of a number, which saves a write for each free lock.
+# Rows of the table `claim` (lock requests) refer to their lock by its address rather than by a numeric id, which saves
+# a write when a free lock is acquired.
 SCHEMA = """
 CREATE TABLE meta (boot TEXT NOT NULL, last_token INTEGER NOT NULL);
 CREATE TABLE turnstile (
@@ -72,7 +73,8 @@ CREATE TABLE entry (             -- the cell's value is the entry with an empty 
 ) WITHOUT ROWID;
 """
 
-# The capacities have a table of their own, so that the first release of holdfast can still use the file.
+# The `size` table stores the semaphore capacity that each waiting client has specified. It is a separate table so that
+# the first release of holdfast can still use the same database file.
 SIZES = """
 CREATE TABLE IF NOT EXISTS size (
     turnstile TEXT NOT NULL, token INTEGER NOT NULL, capacity INTEGER NOT NULL,
@@ -87,7 +89,9 @@ whole pages. A file that exists keeps its page size."""
 
 
 def live_folder(path: Path) -> Path:
-    """Return the folder for the sockets and lock files of a SQLite file's users."""
+    """Return the folder, next to the SQLite file, in which the processes that use the file keep
+    their sockets and lock files.
+    """
     return path.with_name(path.name + "-live")
 
 
@@ -108,7 +112,8 @@ def open_file(path: Path) -> sqlite3.Connection:
             shares = mode & stat.S_IWGRP and not mode & stat.S_ISGID
             hint = "; new files in its folder are shared with the group after chmod g+s" if shares else ""
             raise Misuse(f"{path} cannot be written by this user: name another file (sqlite:///path){hint}")
-        make_file(path)  # SQLite gives its log files the same permissions as this file
+        # Create the database file here, since SQLite copies its permissions to the write-ahead log files.
+        make_file(path)
     except OSError as error:
         raise Misuse(f"{path} cannot be made: {error.strerror}; name another file (sqlite:///path)") from error
     connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
@@ -125,7 +130,8 @@ def open_file(path: Path) -> sqlite3.Connection:
             raise other_layout(str(path), layout, LAYOUT)
         connection.execute(SIZES)
         connection.execute("PRAGMA synchronous = NORMAL")
-        # `SqliteFile` copies the log to the main file itself, so let SQLite do it only if the log becomes large.
+        # `SqliteFile` checkpoints the write-ahead log itself, so let SQLite do so automatically
+        # only if the log grows large.
         connection.execute("PRAGMA wal_autocheckpoint = 4000")
         connection.execute("PRAGMA journal_size_limit = 8388608")
         _make_live_folder(path)
@@ -137,7 +143,9 @@ def open_file(path: Path) -> sqlite3.Connection:
 
 
 def is_missing(path: Path) -> bool:
-    """Return whether there is no file at ``path``, and none stands in the place of its folder."""
+    """Return whether ``path`` simply does not exist. Other errors, such as a file in place of a
+    parent folder, give False.
+    """
     try:
         path.stat()
     except FileNotFoundError:
@@ -164,7 +172,7 @@ def _refuse_foreign(connection: sqlite3.Connection, path: Path) -> None:
     """Raise `Misuse` if a SQLite file has the tables of another program."""
     tables = connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
     if (tables or _pragma(connection, "user_version")) and _pragma(connection, "application_id") != APPLICATION_ID:
-        raise Misuse(f"{path} is a SQLite file of another program: name a file of holdfast's own")
+        raise Misuse(f"{path} is a SQLite file of another program: give holdfast a separate file")
 
 
 def _create(connection: sqlite3.Connection) -> None:
@@ -201,7 +209,10 @@ def _clear_after_reboot(connection: sqlite3.Connection) -> None:
 
 
 def file_mode(path: Path) -> int:
-    """Return file permissions that admit every user who can write to the SQLite file."""
+    """Return the permissions for the helper files, such as sockets, that accompany the SQLite file at ``path``.
+
+    They give read and write access to the owner, and to the group and others if these may write to the SQLite file.
+    """
     mode = stat.S_IMODE(path.stat().st_mode)
     return 0o600 | (0o060 if mode & 0o020 else 0) | (0o006 if mode & 0o002 else 0)
 
@@ -232,8 +243,8 @@ def refuse_network(path: Path) -> None:
         kind = "smbfs"
     if kind in NETWORK or (kind.startswith("fuse.") and kind != "fuse.fuse-overlayfs"):
         raise Unsupported(
-            f"{path} is on {kind}, which other machines or the host can write to, so locks fail there: use a local "
-            "disk (in a container: a volume, and no folder of the host)"
+            f"{path} is on a file system of type {kind}, which other machines or the host can write to, so "
+            "locks fail there: use a local disk (in a container: a volume, not a folder shared with the host)"
         )
 
 
@@ -249,7 +260,9 @@ def file_system(path: str, mountinfo: str) -> str:
 
 
 def _longest(path: str, mounts: list[tuple[str, str]]) -> str:
-    """Return the type of the file system at ``path``, or '' if unknown."""
+    """Return the type of the file system that ``path`` is on, or '' if unknown. It is the type of the longest matching
+    mount point in ``mounts``.
+    """
     # `mounts` has pairs of a mount point and a type. The longest mount point that contains the path counts.
     found = [(len(point), order, kind) for order, (point, kind) in enumerate(mounts)
              if path == point or path.startswith(point.rstrip("/") + "/")]  # fmt: skip

@@ -52,7 +52,10 @@ def _add_disk(path: Path, says: dict[str, str]) -> None:
 
 
 def _add_contents(path: Path, says: dict[str, str], unread: dict[str, str]) -> None:
-    """Read the size and the format version of the SQLite file."""
+    """Add the size, permissions and format version of a SQLite file to ``says``, the facts for ``holdfast doctor``.
+
+    If the format version cannot be read, the reason is added to ``unread``.
+    """
     # Raise `Misuse` if the file cannot be read or belongs to another program.
     found = path.stat()
     says |= {"file": "stands", "mode": f"{stat.S_IMODE(found.st_mode):o}", "bytes": str(found.st_size)}
@@ -66,13 +69,13 @@ def _add_contents(path: Path, says: dict[str, str], unread: dict[str, str]) -> N
                 for text in ("PRAGMA application_id", "PRAGMA user_version", "SELECT count(*) FROM sqlite_master")
             )
     except sqlite3.OperationalError as error:
-        raise Misuse(f"{path} cannot be read by this user ({error}): name another file") from error
+        raise Misuse(f"the SQLite file {path} cannot be read by this user ({error}): name another file") from error
     except sqlite3.DatabaseError as error:
         raise Misuse(f"{path} is damaged or belongs to another program ({error}): name another file") from error
     if application == APPLICATION_ID:
         says["layout"] = str(layout)
         says["known_layout"] = str(LAYOUT)
     elif tables or layout:
-        raise Misuse(f"{path} is a SQLite file of another program: name a file of holdfast's own")
+        raise Misuse(f"{path} is a SQLite file of another program: give the path of a file that only holdfast uses")
     else:
         unread["layout"] = "it is only in the write-ahead log, which holdfast doctor does not read"

@@ -22,7 +22,7 @@ BUSY_S = 2.0
 EXPIRED_PER_PUT = 2
 """How many expired keys each `put` deletes at most."""
 
-# A row keeps its number when its value changes, so a scan in the order of the numbers misses no key.
+# A row keeps its `number` when its value is updated, so a scan ordered by `number` misses no key.
 SCHEMA = """
 CREATE TABLE kept (
     number INTEGER PRIMARY KEY AUTOINCREMENT,
@@ -40,8 +40,8 @@ CREATE INDEX kept_until ON kept (until_ms) WHERE until_ms > 0;
 class SqliteKeyValues:
     """Stores keys and values in a SQLite file."""
 
-    # Each key belongs to a named space, and may expire. `prefix` is put before the names of the spaces, so that several
-    # objects can share a file.
+    # Keys are grouped into namespaces called spaces, and may expire. `prefix` is prepended to the name of each space,
+    # so that several instances can share one file.
 
     def __init__(self, path: Path, prefix: str) -> None:
         self._path, self._prefix = path, f"{prefix}/"
@@ -82,7 +82,7 @@ class SqliteKeyValues:
         except sqlite3.Error as error:
             raise kind(f"SQLite failed on {self._path}: {error}") from error
         except OSError as error:
-            raise kind(f"{self._path} cannot be used: {error.strerror or error}") from error
+            raise kind(f"the SQLite file {self._path} cannot be used: {error.strerror or error}") from error
 
     def close(self) -> None:
         with self._lock:
@@ -91,7 +91,7 @@ class SqliteKeyValues:
                 self._connection.close()
             self._connection = None
 
-    # -- in a transaction
+    # The following methods must be called inside a transaction.
 
     def get(self, space: str, key: bytes) -> bytes | None:
         """Return the value of a key, or None if the key is missing or expired."""
@@ -125,11 +125,13 @@ class SqliteKeyValues:
         return (rows[-1][0] if len(rows) == limit else 0), found
 
     def count(self, space: str) -> int:
-        """Return the number of keys in a space of the SQLite file, including expired keys that are not deleted yet."""
+        """Return the number of keys in ``space`` (a named group of keys in the SQLite file), including expired keys
+        that have not been deleted yet.
+        """
         return self._run("SELECT count(*) FROM kept WHERE space = ?", space).fetchone()[0]  # type: ignore[no-any-return]
 
     def spaces(self) -> Iterable[str]:
-        """Return the names of all spaces of the SQLite file that contain keys."""
+        """Return the names of all spaces (separate sets of keys) in the SQLite file that contain unexpired keys."""
         rows = self._connected.execute(
             "SELECT DISTINCT space FROM kept WHERE until_ms = 0 OR until_ms > ?", (self.now_ms(),)
         )
@@ -139,7 +141,7 @@ class SqliteKeyValues:
     def _run(self, query: str, space: str, *values: object) -> sqlite3.Cursor:
         return self._connected.execute(query, (self._prefix + space, *values))
 
-    # -- the file
+    # The following methods manage the connection to the SQLite file.
 
     @property
     def _connected(self) -> sqlite3.Connection:
@@ -172,7 +174,10 @@ def _open_file(path: Path) -> sqlite3.Connection:
             connection.execute(f"PRAGMA user_version = {LAYOUT}")
         connection.execute("COMMIT")
         if _pragma(connection, "application_id") != APPLICATION_ID:
-            raise Misuse(f"{path} is not the file of a store's node: name another file")
+            raise Misuse(
+                f"{path} is a SQLite database, but was not created as a node of a holdfast key-value store: use "
+                "another file"
+            )
         if (layout := _pragma(connection, "user_version")) != LAYOUT:
             raise other_layout(str(path), layout, LAYOUT)
         if connection.execute("PRAGMA journal_mode = WAL").fetchone()[0] != "wal":

@@ -22,7 +22,7 @@ THREADS = 4
 
 
 class LongOperation(Generic[T]):
-    """A function whose transaction may take too long for an event loop."""
+    """A wrapper that marks an SQLite transaction as possibly slow, so that it is not run directly on an event loop."""
 
     __slots__ = ("_body",)
 
@@ -69,7 +69,9 @@ class SqliteLink:
         self._process.close()
 
     def abandon(self) -> None:
-        """Do nothing, because all files and sockets were closed before the fork."""
+        """Do nothing. A forked child calls this to drop inherited connections, but the SQLite files and sockets were
+        already closed before the fork.
+        """
 
 
 class AsyncSqliteLink:

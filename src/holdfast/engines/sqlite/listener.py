@@ -48,10 +48,10 @@ class SignalListener:
         self._deliver: Deliver | None = None
         self._resync: Callable[[], None] | None = None
         self._binding = threading.Lock()
-        self._paused = False  # whether the regular checks of other processes are paused
+        self._paused = False  # This is true while the periodic check that other processes are still alive is paused.
         self._in_a_row = 0
-        # The waiting thread that reads the socket, if there is one. No lock is needed, because only that thread changes
-        # this.
+        # This identifies the thread that reads the notification socket while it waits for a lock, or is None. No mutex
+        # is needed, because only that thread changes it.
         self._reader: object = None
         self._reader_thread = 0
         self._reader_is_awake = False
@@ -77,8 +77,10 @@ class SignalListener:
                 return None
             try:
                 receiver = signal_socket.bind()
-            except OSError as error:  # the folder of the socket was deleted
-                raise Unavailable(f"no signals can be received from other processes: {error.strerror}") from error
+            except OSError as error:  # This happens if the folder in which the Unix socket is created has been deleted.
+                raise Unavailable(
+                    f"cannot open the socket that receives lock notifications from other processes: {error.strerror}"
+                ) from error
             self._socket = signal_socket
             return receiver
 
@@ -122,7 +124,8 @@ class SignalListener:
         return True
 
     def _receive_all(self, receiver: socket.socket) -> None:
-        # On some systems, a socket after its shutdown returns empty datagrams for ever, so check `_is_current`.
+        # On some systems, a socket that was shut down returns empty datagrams forever, so also check that
+        # this socket is still in use.
         while self._is_current(receiver) and self.receive(receiver):
             pass
 
@@ -130,14 +133,19 @@ class SignalListener:
         for signal in self.watcher.tick():
             self.deliver(signal)
 
-    # -- in a waiting thread (see `runtimes.threads.SignalReading`)
+    # The next four methods implement `runtimes.threads.SignalReading`: they let a thread that waits for a lock read the
+    # notification socket itself.
 
     def begin(self, reader: object) -> bool:
-        """Let the calling thread receive the notifications for all threads."""
-        # Return False if another thread already does. `reader` is an object that identifies the caller.
+        """Make the calling thread the one that reads the notification socket, on behalf of
+        all threads of this client.
+        """
+        # Return False if another thread is already reading the socket. `reader` is an object
+        # that identifies the caller.
         if self._socket is None or self._read_by_loop is not None:
             return False
-        # A signal handler may wait for a lock while its own thread waits, so the same thread may call this again.
+        # The same thread may call this again, because a signal handler can wait for a lock while the code that it
+        # interrupted is waiting too.
         thread = threading.get_ident()
         if self._reader is not None and self._reader_thread != thread:
             return False
@@ -145,23 +153,29 @@ class SignalListener:
         return True
 
     def end(self, reader: object) -> None:
-        """Let another thread receive the notifications from now on."""
+        """Record that the waiting thread ``reader`` has stopped reading the notification socket, so that
+        another thread can take over.
+        """
         if self._reader is reader:
             self._reader = None
             if self._paused or self.watcher.needed:
-                # Other threads may still wait for notifications, so the listener's own thread reads for them now.
+                # This thread stops reading the socket, but others may still wait for notifications. Wake the listener's
+                # background thread to read for them.
                 self._wakeups.put(None)
 
     def wait(self, timeout_s: float) -> None:
-        """Wait up to ``timeout_s`` seconds for a notification, and deliver it."""
-        # This may return earlier without a notification.
+        """Wait up to ``timeout_s`` seconds for a notification about a lock from another process, and pass it
+        to the listener's callback.
+        """
+        # This method may return before the timeout even if no notification has arrived.
         assert self._socket is not None
         self._waiting_on = receiver = self._socket.receiver
         try:
             if receiver is None or self._is_closed():
                 time.sleep(min(timeout_s, TICK_S))
             elif receiver is self._socket.receiver and not self.receive(receiver):
-                # The socket may have been replaced and closed, so wait on the present one.
+                # Wait on `receiver` only if it is still the current socket, because a socket that was
+                # replaced may already be closed.
                 _wait_function(receiver)(timeout_s)
                 self._reader_is_awake = True
                 self.receive(receiver)
@@ -172,10 +186,11 @@ class SignalListener:
     def interrupt(self) -> None:
         """Wake the thread that waits for notifications."""
         assert self._socket is not None
-        if not self._reader_is_awake:  # a thread that is awake reads its mailbox next anyway
+        if not self._reader_is_awake:
+            # If the thread is already awake, it is about to check for new notifications anyway.
             self._socket.wake()
 
-    # -- in a thread of its own
+    # The following methods receive notifications in a dedicated background thread.
 
     def run_in_thread(self, receiver: socket.socket) -> None:
         """Start a thread that receives notifications whenever no waiting thread does so itself."""
@@ -196,7 +211,8 @@ class SignalListener:
                 idle = 0 if self.watcher.needed else idle + 1
                 self._paused = idle > IDLE_TICKS
                 if self._paused and (self.watcher.needed or self._is_closed()):
-                    # A client began to wait before `_paused` was set, so `resume` did not wake this thread.
+                    # Another thread began to wait for a lock, or closed this listener, just before `_paused` was set,
+                    # and so did not wake this thread. Check again instead of sleeping without a timeout.
                     continue
                 pause_s = None if self._paused else TICK_S
                 try:
@@ -206,14 +222,14 @@ class SignalListener:
                     elif wait_readable(pause_s) and self._reader is None and self._is_current(receiver):
                         self._receive_all(receiver)
                         if self._reader is not None:
-                            # This thread may have received the wake-up of the thread that reads now, so wake that
-                            # thread again.
+                            # Another thread has meanwhile taken over reading the socket. This thread may have consumed
+                            # a wake-up message meant for it, so send another one.
                             self.interrupt()
                     if not self._paused and (now := monotonic()) >= next_tick:
                         next_tick = now + TICK_S * 0.9
                         self._tick()
                 except Exception:
-                    log.exception("a signal could not be delivered")
+                    log.exception("a notification about a lock could not be delivered")
                     time.sleep(TICK_S)
             while self._waiting_on is receiver:
                 time.sleep(TICK_S)
@@ -221,7 +237,7 @@ class SignalListener:
     def _is_current(self, receiver: socket.socket) -> bool:
         return self._socket is not None and self._socket.receiver is receiver
 
-    # -- on an event loop
+    # The following methods receive notifications on an asyncio event loop instead of in a thread.
 
     def run_on(self, loop: asyncio.AbstractEventLoop, receiver: socket.socket) -> bool:
         """Receive notifications on an event loop. Return False if the event loop does not support that."""
@@ -257,7 +273,8 @@ class SignalListener:
         """Check regularly whether the processes for which this client waits are alive."""
         self._tick()
         self._paused = True
-        # Set `_paused` before reading `needed`. Then a client that begins to wait now calls `resume`.
+        # `_paused` is set before `needed` is read, to avoid a lost wake-up: a client that starts waiting for a lock
+        # after this check sees `_paused`, and restarts the checks through `resume`.
         if self.watcher.needed and not self._is_closed():
             self._paused = False
             asyncio.get_running_loop().call_later(TICK_S, self._tick_repeatedly)

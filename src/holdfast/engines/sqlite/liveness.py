@@ -95,9 +95,11 @@ class LivenessLock:
 
 
 class _OpenLockFile:
-    """The lock file of another process, opened by this one."""
+    """An open descriptor of the file that another process keeps locked while it lives, used to check
+    whether that process is alive.
+    """
 
-    # It is closed when this object is garbage-collected.
+    # The file descriptor is closed when this object is garbage-collected.
 
     __slots__ = ("fd",)
 
@@ -118,17 +120,19 @@ class LivenessChecks:
         self._opened: dict[str, _OpenLockFile] = {}
 
     def is_alive(self, inbox: str) -> bool:
-        """Return whether a process is alive, or may be."""
-        # `inbox` is the id of the process.
+        """Return False if the process identified by ``inbox`` is known to have ended, and True otherwise."""
+        # `inbox` is the random id that the process uses in the name of its lock file, not a pid.
         opened = self._opened.get(inbox)
         if opened is not None and not _try_lock(opened.fd, shared=True):
             return True
-        # The process may have created a new lock file since, so look at the path again.
+        # Even if the cached lock file is unlocked, the process may have replaced it with a new
+        # one, so open the path again.
         self._opened.pop(inbox, None)
         try:
             opened = _OpenLockFile(f"{self._folder}/{inbox}{SUFFIX}")
         except OSError:
-            # Without the lock file, nobody knows whether the process is alive. So its locks end only with their leases.
+            # Without its lock file, there is no way to tell whether the process is alive. Assume that it is, so that
+            # its locks are freed only when their leases expire.
             return True
         if _try_lock(opened.fd, shared=True):
             return False

@@ -40,8 +40,10 @@ CLOSE_S = 1.0
 
 
 def in_transaction(op: str, body: Callable[[TurnstileTransaction], T]) -> Request[T]:
-    """Return a request that calls a function in a transaction and returns its result."""
-    # `op` is the name of the request.
+    """Return a request for the SQLite engine that runs the function ``body`` inside a transaction. The request's result
+    is whatever ``body`` returns.
+    """
+    # `op` names the operation that the request performs, such as "renew".
     return Request(op, body, _unchanged)
 
 
@@ -52,9 +54,9 @@ def _unchanged(reply: T) -> T:
 class SqliteProcess:
     """One client of a SQLite file: its connection, its lock file, and its socket for notifications."""
 
-    # `prefix` is put before all stored names. `clock` returns the time in seconds. `tokens_us` returns the time in
-    # microseconds, from which the fencing tokens of new leases are made. If the file is missing and `creates` is false,
-    # it is read as an empty one.
+    # `prefix` is prepended to every name stored in the database. `clock` returns the time in seconds. `tokens_us`
+    # returns the time in microseconds, from which new fencing tokens are derived. If the database file is missing and
+    # `creates` is false, it is treated as empty instead of being created.
 
     def __init__(self, path: Path, prefix: str, clock: Clock, tokens_us: Clock, creates: bool = True) -> None:
         self.inbox = secrets.token_hex(6)
@@ -64,7 +66,8 @@ class SqliteProcess:
         self._tokens_us = tokens_us
         self._folder = live_folder(path)
         self._database = SqliteFile(path, creates)
-        # Only functions that run `in_own_thread` may take this lock.
+        # Take this lock only in functions that are run through `in_own_thread`, where no signal
+        # handler can interrupt them.
         self._opening = threading.Lock()
         self._liveness_lock: LivenessLock | None = None
         self._socket: SignalSocket | None = None
@@ -82,7 +85,7 @@ class SqliteProcess:
     def is_open(self) -> bool:
         return self._socket is not None and self._database.is_open
 
-    # -- calls
+    # The following methods run requests on the SQLite file.
 
     def call(self, request: Request[T], timeout_s: float, *, wait: bool = True) -> T:
         signal_socket = self._socket or self._open(timeout_s)
@@ -109,8 +112,10 @@ class SqliteProcess:
         *,
         wait: bool = True,
     ) -> T:
-        """Call a function in a transaction, and notify other clients after the commit."""
-        # Nobody is notified without a `signal_socket`.
+        """Call ``body`` in a SQLite transaction, and return its result. After the commit, send other clients the
+        notifications about locks that ``body`` has queued.
+        """
+        # If `signal_socket` is None, no notifications are sent.
         tx: TurnstileTransaction | None = None
 
         def work(db: sqlite3.Connection) -> T | Misuse:
@@ -119,7 +124,8 @@ class SqliteProcess:
             try:
                 return body(tx)
             except Misuse as refusal:
-                # Return the error instead of raising it: an exception would roll back the removal of expired claims.
+                # Return the error instead of raising it, so that the transaction still commits: it may have deleted
+                # expired entries from lock queues.
                 return refusal
 
         try:
@@ -137,10 +143,13 @@ class SqliteProcess:
     def _new_transaction(self, db: sqlite3.Connection) -> TurnstileTransaction:
         return TurnstileTransaction(db, self._prefix, self.inbox, self._clock(), self._tokens_us, self._is_alive)
 
-    # -- after a transaction
+    # The following methods notify other clients after a transaction has ended.
 
     def _after_commit(self, tx: TurnstileTransaction, signal_socket: SignalSocket) -> None:
-        """Notify other clients after a transaction, and watch the processes ahead of this client."""
+        """Send the notifications that the committed transaction ``tx`` has queued for other clients.
+
+        Also update which processes are monitored for crashes because they are ahead of this client in a lock's queue.
+        """
         watcher = self.listener.watcher
         for address, waiter, inboxes in tx.watches:
             if inboxes is None:
@@ -153,14 +162,18 @@ class SqliteProcess:
                 self._unwatch_for(inbox, [signal.key for signal in sent if signal.kind == model.CHANGED])
 
     def _after_failure(self, tx: TurnstileTransaction, signal_socket: SignalSocket) -> None:
-        """Tell other clients to check their locks, because the transaction may have been committed."""
+        """Tell the clients affected by the transaction ``tx`` to check their locks again. The transaction raised an
+        error, but may have been committed nevertheless.
+        """
         for inbox, sent in tx.outbox.items():
             self._send(
                 signal_socket, inbox, [s if s.kind == model.CHANGED else Signal(model.NUDGE, s.key) for s in sent]
             )
 
     def _send(self, signal_socket: SignalSocket, inbox: str, sent: Sequence[Signal]) -> bool:
-        """Send notifications to another client. Return False if its process has ended."""
+        """Send the notifications ``sent`` to the client whose id is ``inbox``. Return False if that
+        client's process has ended.
+        """
         if inbox == self.inbox:
             for signal in sent:
                 self.listener.deliver(signal)
@@ -168,12 +181,12 @@ class SqliteProcess:
         try:
             return signal_socket.send(inbox, sent)
         except OSError as error:
-            log.debug("a signal to %s was not sent: %s", inbox, error)
+            log.debug("a notification to the client %s was not sent: %s", inbox, error)
             return True
 
     def _unwatch_for(self, inbox: str, addresses: Iterable[str]) -> None:
         """Stop sending notifications to a client that has ended."""
-        # Do nothing if the SQLite file is busy.
+        # This cleanup is skipped if the SQLite file is busy.
 
         def work(db: sqlite3.Connection) -> None:
             for address in addresses:
@@ -182,7 +195,7 @@ class SqliteProcess:
         with contextlib.suppress(Unavailable):
             self._database.run(work, 0.0, wait=False)
 
-    # -- watching groups
+    # The next two methods start and stop notifications about changes in a group's membership.
 
     def watch(self, turnstile: Turnstile) -> Request[None]:
         self._watched.add(turnstile.address)
@@ -193,10 +206,10 @@ class SqliteProcess:
         self.listener.watcher.forget(Signal(model.CHANGED, turnstile.address))
         return in_transaction("unwatch", lambda tx: tx.unwatch(turnstile.address, self.inbox))
 
-    # -- opening and closing
-
     def opened(self, timeout_s: float) -> SignalSocket:
-        """Return the socket for notifications."""
+        """Return the socket on which this client exchanges lock notifications with other processes, after making sure
+        that the SQLite file is open.
+        """
         # The first call creates the socket and opens the SQLite file.
         signal_socket = self._socket or self._open(timeout_s)
         if signal_socket is None:
@@ -233,7 +246,9 @@ class SqliteProcess:
             return signal_socket
 
     def _move_to_new_file(self, signal_socket: SignalSocket) -> None:
-        """Create the lock file and socket again after the SQLite file was replaced."""
+        """Recreate this client's lock file (which shows that it is alive) and notification socket, if the SQLite
+        database file was replaced.
+        """
         with self._opening:
             if self._file == self._database.file:
                 return
@@ -246,12 +261,18 @@ class SqliteProcess:
                 if signal_socket.receiver is not None and not signal_socket.exists:
                     self.listener.rebind(signal_socket)
             except OSError as error:
-                log.warning("%s cannot be used: %s", self._folder, error.strerror)
+                log.warning(
+                    "the folder %s, which holds this client's lock file and notification socket, cannot be used: %s",
+                    self._folder,
+                    error.strerror,
+                )
         for address in list(self._watched):
             self._run(functools.partial(TurnstileTransaction.watch, turnstile_address=address), CLOSE_S, signal_socket)
 
     def _clean_up_after(self, inbox: str, timeout_s: float, signal_socket: SignalSocket) -> None:
-        """Release all locks of a process that has ended, and delete its socket."""
+        """Release all locks of the dead process whose client id is ``inbox``, and delete the socket on which
+        it received notifications.
+        """
         self._run(lambda tx: tx.remove_claims_of([inbox]), timeout_s, signal_socket)
         signals.remove(self._folder, inbox)
 
@@ -259,7 +280,8 @@ class SqliteProcess:
         self._closed = True
         self.listener.resume()
         if self._database.is_used_by_this_thread:
-            # A signal handler must close the client itself: another thread would wait for the interrupted call.
+            # This call comes from a signal handler that has interrupted a database call. Close the client in this
+            # thread, because another thread would wait for the interrupted call forever.
             self._close_locked()
         else:
             in_own_thread(self._close_locked)

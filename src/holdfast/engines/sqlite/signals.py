@@ -55,7 +55,8 @@ _NO_RECEIVER = (errno.ENOENT, errno.ECONNREFUSED)
 class SignalSocket:
     """Sends notifications about locks to other processes of this machine, and can receive them."""
 
-    # Each process has a socket in `folder`, named after its id `inbox`.
+    # Each process has its own socket in `folder`. The socket is named after `inbox`, the id
+    # that identifies the process.
 
     def __init__(self, folder: Path, inbox: str, mode: int) -> None:
         self._folder = folder
@@ -113,7 +114,7 @@ class SignalSocket:
             text = SEPARATOR.join([part for signal in signals[start : start + PER_DATAGRAM] for part in signal])
             try:
                 self._send(inbox, text.encode(errors="surrogateescape"))
-            except BlockingIOError:  # the receiver's queue is full, which the receiver notices itself
+            except BlockingIOError:  # the receiver's queue is full; it notices that and re-reads its locks
                 return True
             except OSError as error:
                 if error.errno in _NO_RECEIVER:
@@ -134,7 +135,7 @@ class SignalSocket:
                 return
             except BlockingIOError:
                 raise
-            except OSError:  # the process has ended, or has a new socket
+            except OSError:  # the receiving process has ended, or has replaced its socket
                 self._disconnect(inbox)
         peer = self._socket()
         try:
@@ -185,14 +186,16 @@ class SignalSocket:
 
 
 def remove(folder: Path, inbox: str) -> None:
-    """Delete the socket of a process that has ended."""
+    """Delete from ``folder`` the notification socket of a process that has ended. ``inbox`` is the id after
+    which the socket file is named.
+    """
     with contextlib.suppress(OSError):
         (folder / (inbox + SUFFIX)).unlink(missing_ok=True)
 
 
 def _short_path(folder: Path, extra: int) -> Path:
     """Return a folder whose path is short enough for the address of a socket."""
-    # `extra` is the length of the file name that is appended.
+    # `extra` is the length of the socket's file name, which the caller appends to the returned folder.
     if len(os.fsencode(folder)) + extra <= PATH_BYTES:
         return folder
     user = os.geteuid()  # type: ignore[attr-defined,unused-ignore]
@@ -205,7 +208,8 @@ def _short_path(folder: Path, extra: int) -> Path:
             links.mkdir(mode=0o700, exist_ok=True)
             found = links.lstat()
             if found.st_uid != user or found.st_mode & 0o077:
-                continue  # another user could replace the links in this folder
+                # Skip a folder that is not private to this user, because another user could replace its symlinks.
+                continue
             with contextlib.suppress(FileExistsError):
                 link.symlink_to(folder)
             return link

@@ -15,7 +15,9 @@ _COUNT = "SELECT coalesce(sum(token <= ?1), 0), coalesce(sum(token > ?1), 0) FRO
 
 
 class TurnstileTransaction(ClaimsTransaction):
-    """A transaction with one method for each operation on the queue of a lock."""
+    """A transaction on the SQLite file, with methods for lock operations such as joining a
+    queue or renewing a lease.
+    """
 
     __slots__ = ()
 
@@ -151,7 +153,9 @@ class TurnstileTransaction(ClaimsTransaction):
         self.db.execute("DELETE FROM watch WHERE turnstile = ? AND inbox = ?", (self.prefix + turnstile_address, inbox))
 
     def remove_claims_of(self, inboxes: Iterable[str]) -> None:
-        """Release all locks of processes that have ended."""
+        """Remove the dead processes with the ids ``inboxes`` from all lock queues, which
+        releases the locks that they held.
+        """
         self.db.execute("DELETE FROM tombstone WHERE until <= ?", (self.now,))
         for inbox in inboxes:
             self.alive[inbox] = False
@@ -178,11 +182,14 @@ class TurnstileTransaction(ClaimsTransaction):
             (self.now + claim.ttl_s, claim.inbox, address, token),
         )
         if claim.inbox == self.inbox:
-            # This client has taken over the claim, so it does not matter whether the former owner is alive.
+            # This client has taken over the queue entry. Treat the entry's previous process as alive, so that the entry
+            # is not removed if that process has died.
             self.alive[inbox] = True
         if token > stored.frontier:
             stored = self._remove_dead(address, stored, self._other_processes(address, token)) or stored
             if self._is_resizable(address):
-                # A process with the first release of holdfast may have left a client waiting although the lock is free.
+                # A process that runs the first release of holdfast may have left a client waiting although the
+                # semaphore has free permits for it. Calling `_remove` with no rows removes nothing, but grants
+                # such clients their permits.
                 stored = self._remove(address, stored, ()) or stored
         return self._status(address, stored, token, claim.id)

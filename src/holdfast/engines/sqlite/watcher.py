@@ -24,37 +24,45 @@ class ProcessWatcher:
     def __init__(self, is_alive: Callable[[str], bool]) -> None:
         self._is_alive = is_alive
         self._expected: dict[Signal, str] = {}
-        # This needs no lock: `expect` and `forget` only append to this queue, and only `tick` uses the attributes
-        # below.
+        # No mutex is needed here: other methods only append to the thread-safe deque `_changes`, and `tick` alone uses
+        # the attributes that follow it.
         self._changes: deque[tuple[str, Signal, Iterable[str] | None]] = deque()
-        # Maps a queue to the clients that wait in it, the oldest first.
+        # Maps the address of a lock's queue to this client's requests that wait in it, oldest first. Each request is
+        # represented by the notification that wakes it.
         self._waiting: dict[str, dict[Signal, None]] = {}
-        # Maps a process to the queues in which it is ahead of a waiting client.
+        # Maps the id of another process to the locks in whose queues it is ahead of this client.
         self._ahead: dict[str, dict[str, None]] = {}
         self._turns: deque[str] = deque()
 
     @property
     def needed(self) -> bool:
-        """Whether this client waits for a lock, so that other processes have to be checked regularly."""
+        """Whether this watcher has work to do: the client is waiting for a lock, so it must check regularly whether the
+        processes ahead of it are still alive.
+        """
         return bool(self._expected)
 
     def expect(self, address: str, waiter: Signal, inboxes: Iterable[str]) -> None:
-        """Start to check whether the processes ahead of this client in a queue are alive."""
-        # `waiter` is the notification for this client in case one of them dies.
+        """Start to monitor the processes ahead of this client in the queue of the lock ``address``, to
+        notice if one of them dies.
+        """
+        # `waiter` is the notification to deliver to this client if one of those processes (`inboxes`) dies.
         self._expected[waiter] = address
         self._changes.append((address, waiter, inboxes))
 
     def forget(self, waiter: Signal) -> None:
-        """Stop checking the processes ahead of a client that no longer waits."""
-        # `waiter` is the notification that their death would have caused.
+        """Stop watching for the death of the processes ahead of a client in a lock's queue, because
+        the client no longer waits.
+        """
+        # A waiting lock request is identified by `waiter`, the notification that it is sent if
+        # a process ahead of it dies.
         address = self._expected.pop(waiter, None)
         if address is not None:
             self._changes.append((address, waiter, None))
 
     def tick(self) -> list[Signal]:
-        """Check whether the next few processes are alive.
+        """Check whether the next few of the watched processes are still alive; successive calls go through all of them.
 
-        Return notifications for the clients that waited for a dead one.
+        Return the notifications to deliver for lock requests that were waiting behind a process that has died.
         """
         while self._changes:
             self._apply(*self._changes.popleft())
@@ -81,7 +89,9 @@ class ProcessWatcher:
             self._ahead[inbox][address] = None
 
     def _next(self) -> list[str]:
-        """Return the ids of the next processes to check."""
+        """Return the client ids of the next batch of processes to check for liveness, in round-robin order. Processes
+        that this client no longer waits for are dropped.
+        """
         batch: list[str] = []
         for _ in range(min(CHECKS_PER_TICK, len(self._turns))):
             inbox = self._turns.popleft()
@@ -96,13 +106,16 @@ class ProcessWatcher:
         return batch
 
     def _signals_for(self, address: str) -> Iterable[Signal]:
-        """Yield the notifications for clients that waited for a process that has died."""
+        """Yield the notifications to deliver after a process in the lock queue at ``address`` has died.
+
+        Everyone who watches the queue gets one, but only one of the waiting lock requests does.
+        """
         nudged = False
         for waiter in self._waiting.get(address, {}):
             if waiter.kind == model.CHANGED:
                 yield waiter
             elif not nudged:
-                # One notification is enough: the first waiting client removes the dead process from the queue for all
-                # others.
+                # Waking one waiting client is enough, because it removes the dead process from the lock's queue
+                # on behalf of all the others.
                 nudged = True
                 yield waiter

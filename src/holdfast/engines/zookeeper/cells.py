@@ -56,13 +56,15 @@ class CellHeader(NamedTuple):
     node_version: int
 
     def pack(self) -> bytes:
-        """Return this state as JSON, as it is stored in ZooKeeper."""
+        """Serialize this header of a stored value to the JSON form in which ZooKeeper keeps it."""
         fields = {"layout": LAYOUT, "fence": self.fence, "version": self.version}
         return json.dumps({**fields, "op": self.op_id, "applied": self.applied}).encode()
 
     @property
     def reply(self) -> CellReply:
-        """The reply to the last write. It is sent again if a client repeats this write."""
+        """The reply to the most recent write of this cell (a stored value). It is rebuilt from this header, so that a
+        retry of that write gets the same reply.
+        """
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)
 
@@ -76,10 +78,11 @@ class CellOperations:
         self.state = state
 
     def open(self, cell: str, fence: Fence) -> Operation[CellReply]:
-        """Let this client write a cell (a stored value) from now on, and return the value.
+        """Open a cell (a value that only a lock's holder may write) for writing, and return its
+        current value and version.
 
-        Create the cell if it is missing. Writes with an older ``fence`` (the permission to write) are refused
-        afterwards.
+        The cell is created if it is missing. ``fence`` contains the caller's fencing token, and from now on, writes
+        with an older fence are refused.
         """
         state, base = self.state, self.state.cell_path(cell)
         for _ in range(TRIES):
@@ -112,7 +115,12 @@ class CellOperations:
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Operation[CellReply]:
-        """Write to a cell (a stored value), unless another client has changed it or may write it now."""
+        """Write to a cell (a value that only a lock's holder may write), unless another client has written it or opened
+        it for writing in the meantime.
+
+        To detect that, the caller's ``fence`` (which holds its fencing token) and ``version`` are compared
+        with those stored in the cell.
+        """
         # A request that is repeated with the same `op_id` is executed only once.
         state, base = self.state, self.state.cell_path(cell)
         paths = {change.key: f"{base}/{ENTRY}{node_name(change.key)}" for change in changes}
@@ -150,9 +158,12 @@ class CellOperations:
     def _change_entries(
         self, changes: Sequence[Change], paths: dict[str, str], existing: dict[str, bool]
     ) -> tuple[list[Any], str]:
-        """Return the ZooKeeper operations that change the entries of a cell (a stored value)."""
-        # The second result has a digit for each change: 1 if the change has an effect, else 0. `paths` has the
-        # ZooKeeper node of each entry. `existing` has the entries that exist, and is updated.
+        """Return the ZooKeeper operations that apply ``changes`` to the key-value entries of a cell (data that only
+        a lock's holder may write).
+        """
+        # The second return value is a string with one digit per change: 1 if the change has an effect, else 0.
+        # `paths` maps each entry's key to its ZooKeeper path. `existing` says for each key whether the entry
+        # exists, and is updated in place.
         steps: list[Any] = []
         applied = ""
         for key, data, create in changes:
@@ -171,7 +182,7 @@ class CellOperations:
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool) -> Operation[CellSnapshot]:
         """Read a cell (a stored value with entries)."""
-        # `keys` are the entries to read; None means all.
+        # `keys` selects which of the cell's key-value entries to read. None selects all of them.
         state, base = self.state, self.state.cell_path(cell)
         for _ in range(TRIES):
             wanted = keys
@@ -187,7 +198,8 @@ class CellOperations:
             _, before, value, *found = yield [state.sync, header_request, read_value, *entries, header_request]
             header, after = self._header(before), self._header(found.pop())
             if header != after:
-                # Another client has written between the two reads, so their replies do not belong together.
+                # The header was read before and after the data. If it differs, another client has written in between
+                # and the replies may be inconsistent, so retry.
                 continue
             if header is None:
                 return CellSnapshot()
@@ -200,7 +212,9 @@ class CellOperations:
         raise _changed_too_often(cell)
 
     def drop(self, cell: str) -> Operation[bool]:
-        """Delete a cell (a stored value) with all its entries. Return whether it existed."""
+        """Delete the ZooKeeper nodes of a cell (a stored value with keyed entries), including all its entries.
+        Return whether the cell existed.
+        """
         state, base = self.state, self.state.cell_path(cell)
         for _ in range(TRIES):
             _, children = yield [state.sync, GetChildren(base, None)]
@@ -210,7 +224,8 @@ class CellOperations:
             for start in range(0, len(names), DELETED_AT_ONCE):
                 steps = [Delete(f"{base}/{name}", -1) for name in names[start : start + DELETED_AT_ONCE]]
                 yield [Transaction(steps)]
-            # The cell's own node is deleted last, so that a half-deleted cell can still be found.
+            # The ZooKeeper node of the cell is deleted after its children, so that a partly
+            # deleted cell can still be found.
             (reply,) = yield [Delete(base, -1)]
             if isinstance(reply, NoNodeError):
                 return False
@@ -241,5 +256,5 @@ def check_size(path: str, value: bytes | None, changes: Sequence[Change], max_by
     size = sum(len(node_name(change.key)) + len(change.value or b"") + len(path) + CHANGE_BYTES for change in changes)
     if len(value or b"") + size > max_bytes:
         raise Misuse(
-            f"one put on ZooKeeper can have less than 1 MB: write these {len(changes)} entries in several puts"
+            f"a single put on ZooKeeper must be less than 1 MB: write these {len(changes)} entries in several puts"
         )

@@ -61,8 +61,8 @@ class _ImmediateQueue:
 class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
     """Runs a KazooClient's thread, opens its sockets and calls its callbacks."""
 
-    # kazoo's own handlers use several threads, and this one a single thread. `last_error` is the reason why the last
-    # attempt to connect failed.
+    # Unlike kazoo's own handlers, which use several threads, this handler uses a single thread. `last_error` says why
+    # the last connection attempt failed.
 
     queue_impl: ClassVar[Any] = _ImmediateQueue
     thread: threading.Thread | None = None
@@ -98,7 +98,8 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
 
     def select(self, reads: Any, writes: Any, excepts: Any, timeout: float | None = None) -> Any:
         for sock in reads:
-            # The system does not know of replies that are already in this process's buffer.
+            # The operating system's poll does not see data that was already read into the socket object's
+            # buffer, so check that first.
             if isinstance(sock, (BufferedSocket, ssl.SSLSocket)) and sock.pending():
                 return [sock], [], []
         if not _HAS_POLL:
@@ -115,8 +116,8 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
 
 class _Client(_client.KazooClient):  # type: ignore[misc]
     def _session_callback(self, state: Any) -> None:
-        # Other threads must stop writing first, because kazoo would never answer a request that is sent after this
-        # call.
+        # Stop other threads from sending first, because kazoo would never answer a request that is sent after it has
+        # handled this change of session state.
         self._connection.stop_writing()
         base: Any = super()
         base._session_callback(state)

@@ -80,17 +80,19 @@ class BufferedSocket:
 class _SocketWrite:
     """A write of requests to a socket."""
 
-    # If a signal handler interrupts the writing thread, it can finish the write.
+    # This object tracks the progress of the write, so that a signal handler which interrupts the write can finish it.
 
     __slots__ = ("data", "entries", "sending", "sent", "xid")
 
     def __init__(self, entries: Sequence[Any], data: bytes, send: Callable[[bytes], int], xid: int) -> None:
-        # A signal handler may finish this write. Then the iterators are used up, and the interrupted thread writes
-        # nothing twice.
-        self.entries = iter(entries)  # kazoo needs these entries to find the request of each reply
+        # A signal handler may interrupt this write and finish it. Each step is therefore a one-shot iterator, which the
+        # interrupted code cannot repeat once the handler has exhausted it. `entries` are kazoo's records of the pending
+        # requests, by which it matches replies to requests.
+        self.entries = iter(entries)
         self.data = data
         self.sending = map(send, (data,))
-        # How many bytes the socket has accepted. The list is empty if the socket is full or broken.
+        # After the send, this list holds one number: how many bytes the socket accepted. It stays empty if
+        # the socket is full or broken.
         self.sent: list[int] = []
         self.xid = xid
 
@@ -106,7 +108,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
     granted_s = 0.0  # the session timeout that the server has granted
     _timeout_s = 0.0  # how long the next attempt to connect may take
     _servers = 0
-    # How often in a row a server has closed the connection instead of answering.
+    # This counts the consecutive times that a server closed the connection without answering.
     _refusals = 0
     _socket: Any
     _read_sock: Any
@@ -118,9 +120,10 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         base.__init__(*args, **options)
         self._writing = threading.RLock()
         self._open = False  # whether threads may write to the socket
-        self._unsent = b""  # the bytes of the last write that the socket did not accept yet
+        self._unsent = b""  # These bytes remain from the last write, because the socket has not accepted them yet.
         self._write_begun: _SocketWrite | None = None
-        self._was_interrupted = False  # whether a signal handler has written while a thread prepared a write
+        # Whether a signal handler sent requests while the thread that it interrupted was preparing a write.
+        self._was_interrupted = False
 
     def post(self, requests: Sequence[tuple[Any, ReplySlot]]) -> None:
         """Send requests to ZooKeeper in this order."""
@@ -129,14 +132,16 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
             self._finish_write()
             self._was_interrupted = True
             while lock._is_owned():
-                # The connection's thread needs this lock to receive the reply for which the signal handler waits.
+                # A signal handler has interrupted a write, and is about to wait for a reply. Release the lock, because
+                # the connection's thread needs it to receive that reply.
                 lock.release()
         while not self._post(requests):
             pass
 
     def _post(self, requests: Sequence[tuple[Any, ReplySlot]]) -> bool:
         """Write these requests, or queue them if the socket is busy."""
-        # Return False if a signal handler has written something else meanwhile. The caller then has to try again.
+        # Return False if a signal handler interrupted this call and wrote its own requests to the socket. The
+        # caller must then try again.
         lock: Any = self._writing
         try:
             lock.acquire()
@@ -154,8 +159,9 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
                 lock.release()
 
     def _wake(self, count: int) -> None:
-        """Wake the thread that sends and receives on this connection."""
-        with contextlib.suppress(BlockingIOError):  # a full socket wakes the thread anyway
+        """Wake kazoo's I/O thread for this connection, and tell it that ``count`` requests are waiting to be sent."""
+        # If the wake-up socket's buffer is full, the thread has unread bytes and will wake up anyway.
+        with contextlib.suppress(BlockingIOError):
             self._write_sock.send(b"\0" * count)  # the thread reads one byte for each request
 
     def _write_requests(self, requests: Sequence[tuple[Any, ReplySlot]]) -> bool:
@@ -163,7 +169,8 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         write = self._new_write(requests)
         if self._was_interrupted:
             return False
-        self._write_begun = write  # no signal handler can run between the check and this line
+        # Python cannot run a signal handler between the check above and this assignment, so no interrupt is missed.
+        self._write_begun = write
         self._finish_write()
         return True
 
@@ -186,12 +193,12 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         with contextlib.suppress(OSError):  # if the socket is broken, the next read reports that
             write.sent.extend(write.sending)
         unsent = write.data[sum(write.sent) :]
-        if self._write_begun is write:  # otherwise a signal handler has finished this write
+        if self._write_begun is write:  # false if a signal handler has interrupted and completed this write
             self._write_begun, self._unsent, self._xid = None, unsent, write.xid
 
     def stop_writing(self) -> None:
         """Stop sending on this socket."""
-        # New requests wait for the next connection.
+        # Requests made after this call are held until kazoo has reconnected.
         with self._writing:
             self._open = False
             self._unsent = b""
@@ -206,7 +213,9 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         base: Any = super()
         timeouts = base._connect(host, hostip, port)
         with self._writing:
-            self._open = type(self._socket) is BufferedSocket  # two threads must not use one TLS socket
+            # Other threads may write directly only to an unencrypted socket, because two threads
+            # must not use one TLS socket.
+            self._open = type(self._socket) is BufferedSocket
         return timeouts
 
     def _invoke(self, timeout: float, request: Any, xid: int | None = None) -> Any:
@@ -214,7 +223,9 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         if not isinstance(request, _serialization.Connect):
             return base._invoke(timeout, request, xid)
         self._timeout_s = max(self._timeout_s, self.first_timeout_s)
-        # A server that lost its data refuses clients that have seen later changes. So pretend to have seen none.
+        # A ZooKeeper server refuses clients that have seen a later transaction id (zxid) than its own, as happens
+        # after it has lost its data. Once all servers have refused this client, pretend to have seen no transaction
+        # (zxid 0), in order to be let in.
         pretends = self._refusals >= max(self._servers, len(self.client.hosts)) and request.last_zxid_seen > 0
         if pretends:
             request = request._replace(last_zxid_seen=0)
@@ -230,7 +241,9 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         self._timeout_s, self._refusals = 0.0, 0
         granted_ms = result[0].time_out
         if pretends and granted_ms > 0:
-            raise _connection.ConnectionDropped("this server lags behind, or has just started")
+            raise _connection.ConnectionDropped(
+                "this ZooKeeper server lags behind what this client has already seen, or has just started"
+            )
         self.granted_s = granted_ms / 1000
         return result
 

@@ -61,7 +61,8 @@ class ZooKeeperEngine:
     def async_link(self) -> AsyncLink:
         return AsyncZooKeeperLink(self.target, self.namespace)
 
-    # -- requests, whose body is a function from a link to the operation
+    # The following methods build requests. The body of each is a function that takes `link`, the client's connections
+    # to ZooKeeper, and returns a generator of ZooKeeper requests.
 
     def ping(self) -> Request[None]:
         return _request("ping", lambda link: _ping(link.state))

@@ -12,7 +12,9 @@ exceptions: Any = import_module("kazoo.exceptions")  # kazoo has no type annotat
 
 
 def checked(reply: Any, target: ZooKeeperTarget, wrote: bool) -> Any:
-    """Return a reply of ZooKeeper unchanged, or raise the exception for an error."""
+    """Return ``reply``, the result of a ZooKeeper request. If it is an exception, raise the
+    corresponding holdfast error instead.
+    """
     # `wrote` says whether the request may have changed something.
     if isinstance(reply, Exception):
         raise refused(reply, target, wrote)

@@ -37,7 +37,7 @@ MNTR = (
 
 
 class _ObserverSession(ZooKeeperSession):
-    """A ZooKeeper session for reading the state of the servers."""
+    """A ZooKeeper session with which ``holdfast doctor`` inspects the servers. It is not used for locks."""
 
     # It accepts any session timeout and creates no nodes.
 
@@ -108,7 +108,7 @@ _CHECK_ACCESS: Request[None] = Request("look", _check_access, lambda result: res
 _CHROOT_EXISTS: Request[bool] = Request("look", _chroot_exists, bool)
 
 
-# -- each server
+# The following functions query the individual servers of the ensemble.
 
 
 def _ask_server(host: str, tls: bool, timeout_s: float) -> NodeFacts:
@@ -169,12 +169,14 @@ def _address(host: str) -> tuple[str, int]:
 
 
 def _ask_admin_server(host: str, facts: dict[str, str], unread: dict[str, str], timeout_s: float) -> None:
-    """Add settings to ``facts`` that only ZooKeeper's admin server reports, such as forceSync."""
+    """Query ZooKeeper's HTTP admin server, and add the settings that only it reports, such
+    as forceSync, to ``facts``.
+    """
     # If there is no admin server, the reason is added to `unread`.
     try:
         config = _ask_admin(host, "configuration", timeout_s)
         if str(config.get("client_port", "")) != host.rpartition(":")[2]:
-            raise ValueError("the server on port 8080 is not its admin server")
+            raise ValueError("the server on port 8080 is not the admin server of this ZooKeeper server")
         properties = _ask_admin(host, "system_properties", timeout_s)
     except (OSError, http.client.HTTPException, ValueError, AttributeError) as error:
         unread["forceSync"] = f"only the admin server tells it, which did not answer: {one_line(error)[:200]}"

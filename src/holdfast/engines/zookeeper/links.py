@@ -36,10 +36,13 @@ T = TypeVar("T")
 
 
 class ClaimOperation(NamedTuple):
-    """An operation on leases in ZooKeeper, which must run on the session that the leases depend on."""
+    """A ZooKeeper operation on entries in a lock's queue, with the data needed to run it in the
+    ZooKeeper session that owns them.
+    """
 
-    # `start` returns a generator that yields the requests to send. The client has one session for each length of
-    # leases, `ttl_s`. If that is 0, the session that has the entry `claim_id` in the queue `turnstile` is used.
+    # `start` returns a generator that yields the requests to send. The other fields select the ZooKeeper session to
+    # send them on, since the client keeps one session per lease length. If `ttl_s` is not 0, the session of that length
+    # is used. Otherwise it is the session that owns the entry `claim_id` in the lock queue `turnstile`.
 
     start: Callable[[Any], Operation[Any]]
     turnstile: Turnstile
@@ -51,7 +54,7 @@ class ClaimOperation(NamedTuple):
 
 
 class ZooKeeperOperations(ParallelOperations):
-    """Runs several operations on ZooKeeper at the same time, and sends their requests together."""
+    """A batch of ZooKeeper operations that run concurrently, so that their requests can be sent together."""
 
     def __init__(self, link: ZooKeeperLinkBase, requests: Sequence[Request[Any]]) -> None:
         self._wrote = [False] * len(requests)
@@ -85,7 +88,8 @@ class ZooKeeperLinkBase:
         self.cells = CellOperations(self.state)
         self._namespace = namespace
         self._ttl_s = target.ttl_s
-        # Maps a length of leases (``ttl_s``) to the connections for such leases.
+        # All leases of a ZooKeeper session expire together, so each other lease length (`ttl_s`) needs a session of its
+        # own. This maps those lengths to their connections.
         self._others: dict[int, Self] = {}
         self._closed = False
 
@@ -107,7 +111,9 @@ class ZooKeeperLinkBase:
         return self
 
     def _link_with_ttl(self, ttl_s: float) -> Self:
-        """Return the connections to ZooKeeper for leases of this length."""
+        """Return the connection whose ZooKeeper session timeout matches the lease length
+        ``ttl_s``, creating it if necessary.
+        """
         # The length is rounded up to whole seconds, so that fewer ZooKeeper sessions are needed.
         if self._ttl_s - 1 < ttl_s <= self._ttl_s:
             return self
@@ -116,9 +122,11 @@ class ZooKeeperLinkBase:
             link = self._others.get(length_s)
             if link is None:
                 if self._closed:
-                    return self  # a closed link refuses the request
+                    # This object is closed, so it will reject the caller's request; no new ZooKeeper session is opened.
+                    return self
                 new = type(self)(self.session.target.with_ttl(length_s), self._namespace)
-                # A signal handler may have added an entry meanwhile, which `setdefault` keeps.
+                # Use `setdefault`, because a signal handler may have created a connection for
+                # the same TTL in the meantime.
                 link = self._others.setdefault(length_s, new)
                 if self.state.deliver is not None:
                     link._listen(self.state.deliver, self.watcher.resync)
@@ -155,7 +163,9 @@ class ZooKeeperLinkBase:
 
     def _watch(self, turnstile: Turnstile) -> Request[None]:
         if self.state.deliver is None:
-            raise Misuse("watch() needs listen() first")
+            raise Misuse(
+                "watch() needs listen() first: call listen() to set the function that receives the notifications"
+            )
 
         def start(link: ZooKeeperLinkBase) -> Operation[None]:
             return link.watcher.watch(turnstile)

@@ -21,7 +21,9 @@ PAGE = 500
 
 
 def look(state: SessionState, turnstile: Turnstile) -> Operation[Snapshot]:
-    """Return the clients in the queue of a lock."""
+    """Read the queue of a lock from ZooKeeper, and return a snapshot of the clients that
+    hold the lock or wait for it.
+    """
     parent = state.turnstile_path(turnstile.address)
     queue = yield from read_queue(parent, state)
     claims = queue.claims
@@ -64,7 +66,7 @@ def list_turnstiles(state: SessionState, prefix: str) -> Operation[Sequence[Turn
 def list_page(state: SessionState, prefix: str, start: str) -> Operation[Page]:
     """Return one page of the queues whose address or name starts with ``prefix``."""
     # `start` is '' for the first page, and the `next` attribute of the previous page for each other page.
-    addresses = state.addresses  # another listing may replace the attribute
+    addresses = state.addresses  # a concurrent listing may replace `state.addresses`
     if not start or not addresses:
         addresses = yield from _read_addresses(state)
     page, next_start = names_after(addresses, start, PAGE)

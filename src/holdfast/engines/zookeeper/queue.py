@@ -45,14 +45,19 @@ class QueuedClaim(NamedTuple):
 
 
 def claim_prefix(turnstile: Turnstile, claim: Claim) -> str:
-    """Return the name of the ZooKeeper node for an entry in the queue of a lock."""
+    """Return the name, without its sequence number, of the ZooKeeper node that represents a
+    request in a lock's queue.
+    """
     # The server appends a sequence number.
     announces = "a" if turnstile.announces else "-"
     return f"{_CLAIM}{turnstile.capacity}!{claim.weight}!{announces}!{node_name(claim.id)}!"
 
 
 def tombstone_name(claim_id: str, existed: bool) -> str:
-    """Return the name of the ZooKeeper node which notes that a client has left a queue."""
+    """Return the name of the ZooKeeper node that records that the lock request ``claim_id`` was released or withdrawn.
+
+    ``existed`` says whether the request was in the lock's queue at the time.
+    """
     return f"{_TOMBSTONE}{int(existed)}!{node_name(claim_id)}"
 
 
@@ -65,10 +70,10 @@ def wanted_name(last: QueuedClaim) -> str:
 class ClaimQueue:
     """The queue of a lock at one moment, with an entry for each client in order of arrival."""
 
-    # `names` has the position of each entry by the name of its ZooKeeper node. `orphans` are the names of nodes that
-    # have no meaning any more and can be deleted.
+    # `names` maps the ZooKeeper node name of each entry to its position in the queue. `orphans` lists the names of
+    # leftover nodes that no longer mean anything and can be deleted.
 
-    # Clients read long queues often, so an entry is parsed only when it is needed.
+    # Long queues are read often, so the numeric fields of an entry are parsed only when they are needed.
     __slots__ = ("_admitted", "_fields", "_marked", "_tombstones", "names", "orphans")
 
     def __init__(self, children: Iterable[str] = ()) -> None:
@@ -85,10 +90,11 @@ class ClaimQueue:
             elif kind == _WANTED:
                 marks.append((int(fields[1]), child))
             else:
-                raise other_layout(f"a node {child!r}", child.partition("!")[0][:-1], LAYOUT)
+                raise other_layout(f"the ZooKeeper node {child!r}", child.partition("!")[0][:-1], LAYOUT)
         found.sort()
         if found and found[-1][0] - found[0][0] >= _HALF:
-            # The server's sequence numbers begin again after the highest one, so sort by the distance from one of them.
+            # ZooKeeper's sequence numbers have wrapped around, so sort the entries by their circular
+            # distance from one of them.
             found.sort(key=lambda one: _distance(found[0][0], one[0]))
         self._admitted: int | None = None
         self._fields: list[list[str]] = []
@@ -96,7 +102,8 @@ class ClaimQueue:
         self.orphans: list[str] = []
         ids: set[str] = set()
         for _, name, fields in found:
-            # This entry is a second copy, created by a delayed request.
+            # An entry whose id is already in the queue, or was already released, is a duplicate
+            # created by a delayed request.
             if fields[4] in ids or fields[4] in self._tombstones:
                 self.orphans.append(name)
                 continue
@@ -137,40 +144,45 @@ class ClaimQueue:
 
     @property
     def admitted(self) -> int:
-        """The number of clients that have the lock. They are the first ones in the queue."""
+        """The number of clients that currently hold the lock. They are always the first entries of its queue."""
         if self._admitted is None:
             self._admitted = rule.admitted((int(fields[2]), int(fields[1])) for fields in self._fields)
         return self._admitted
 
     def fits(self, weight: int, capacity: int) -> bool:
-        """Return whether enough permits are free for a new client."""
+        """Return whether a new request for ``weight`` permits would be granted at once: nobody is waiting, and the
+        permits in use plus ``weight`` do not exceed ``capacity``.
+        """
         return self.admitted == len(self) and sum(int(fields[2]) for fields in self._fields) + weight <= capacity
 
     def is_admitted(self, name: str) -> bool:
         return self.names[name] < self.admitted
 
     def is_wanted(self, name: str) -> bool:
-        """Return whether another client waits for the lock that this client has."""
+        """Return whether another client wants the lock that is held by the queue entry ``name``."""
         return self.admitted < len(self) or self.is_marked(self.claim(self.names[name]))
 
     def is_marked(self, claim: QueuedClaim) -> bool:
-        """Return whether another client tried to get this client's lock without waiting."""
+        """Return whether ``claim`` (an entry in a lock's queue) has made another client's non-blocking acquire fail."""
         return self._marked is not None and _distance(claim.sequence, self._marked) >= 0
 
     def blockers(self, name: str) -> list[str]:
-        """Return the clients that keep this client from the lock."""
-        # One of them has to leave the queue first.
+        """Return the names of the queue entries ahead of the entry ``name`` that keep it from getting the lock."""
+        # The entry `name` cannot get the lock until at least one of the returned entries has left the queue.
         position = self.names[name]
         weights = (int(self._fields[other][2]) for other in range(position - 1, -1, -1))
         steps = rule.blockers(weights, int(self._fields[position][2]), int(self._fields[position][1]))
         if not steps and self.admitted < position:
-            # An earlier client waits with a smaller capacity, and later clients must not overtake it.
+            # The semaphore has enough free permits for this entry. But an earlier entry is still waiting, because it
+            # specified a smaller capacity, and it must not be overtaken.
             first = "!".join(self._fields[self.admitted])
             return [first, *self.blockers(first)]
         return ["!".join(self._fields[position - 1 - step]) for step in steps]
 
     def predecessor(self, name: str) -> str:
-        """Return the client ahead in the queue, if its departure alone frees the lock for this client."""
+        """Return the name of the entry directly ahead of ``name`` in the lock's queue, if ``name`` is certain to get
+        the lock once that entry is released. Otherwise return ''.
+        """
         position = self.names[name]
         if not position:
             return ""

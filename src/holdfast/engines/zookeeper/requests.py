@@ -29,7 +29,7 @@ UnimplementedError = exceptions.UnimplementedError
 
 
 class CreateContainer(Create2):  # type: ignore[misc, valid-type]
-    """A request for a container node, which ZooKeeper deletes after the node's last child."""
+    """A request to create a container node, which ZooKeeper deletes automatically once its last child is gone."""
 
     type = 19
 
@@ -37,7 +37,7 @@ class CreateContainer(Create2):  # type: ignore[misc, valid-type]
 class GetChildren(serialization.GetChildren):  # type: ignore[misc]
     """A request for the names of a node's children."""
 
-    # It decodes the reply faster than kazoo does.
+    # This subclass replaces kazoo's code for decoding the reply with a faster version.
 
     @classmethod
     def deserialize(cls, data: bytes, offset: int) -> list[str]:
@@ -63,7 +63,8 @@ def writes(requests: Sequence[Any]) -> bool:
 class RequestBatch:
     """Collects the replies to several requests, and passes them to ``done`` together."""
 
-    # `done` is called by the connection's thread, or by the sending thread if the session has ended.
+    # The callback `done` runs in the connection's I/O thread or, if the ZooKeeper session has ended, in the
+    # thread that sent the requests.
 
     __slots__ = ("_arrived", "_done", "replies")
 
@@ -73,16 +74,20 @@ class RequestBatch:
         self._done = done
 
     def put(self, index: int, reply: Any) -> None:
-        """Store the reply to one of the requests."""
+        """Store the reply to request number ``index`` of this batch. Once all replies have
+        arrived, pass them to ``done``.
+        """
         self.replies[index] = reply
         if next(self._arrived) == len(self.replies):
             self._done(self.replies)
 
 
 def send(client: Any, requests: Sequence[Any], done: Callable[[list[Any]], None]) -> None:
-    """Send requests in this order."""
-    # `done` is called with the list of all replies once they are complete. If a request fails, its reply is an
-    # exception.
+    """Send a batch of requests to ZooKeeper through the kazoo ``client``, in the given order,
+    without waiting for the replies.
+    """
+    # The callback `done` is called once, with the list of replies, when all have arrived. The reply to a failed
+    # request is an exception object.
     batch = RequestBatch(len(requests), done)
     slots = [(request, ReplySlot(batch.put, index)) for index, request in enumerate(requests)]
     if client.client_state in CLOSED_STATES:

@@ -49,10 +49,10 @@ class ZooKeeperSession:
         self._error: HoldfastError | None = None
         self._preparing = False
         self._callbacks: list[Callable[[], None]] = []
-        self._sent_at = 0.0  # since when the server owes a reply
+        self._sent_at = 0.0  # the time at which this client began waiting for a reply from the server
         self._received_at = 0.0
 
-    # -- connecting
+    # The following methods open the ZooKeeper session.
 
     def connect(self, callback: Callable[[], None]) -> None:
         """Open the ZooKeeper session, and call ``callback`` once it is open or cannot be opened."""
@@ -84,7 +84,11 @@ class ZooKeeperSession:
         )
 
     def _finish(self, error: HoldfastError | None = None) -> None:
-        """Call the functions that wait for the ZooKeeper session."""
+        """End an attempt to open the ZooKeeper session: store ``error`` (None on success), and run the
+        callbacks passed to `connect`.
+
+        After a `ConnectionError`, the callbacks keep waiting instead.
+        """
         with self._lock:
             self._preparing = False
             if isinstance(error, ConnectionError):
@@ -128,7 +132,8 @@ class ZooKeeperSession:
         if granted_s < needed_s - 0.001:
             with self._lock:
                 client, self.client = self.client, None
-            # The server would otherwise keep this useless session open while the client lives.
+            # The server granted a shorter session timeout than the leases need, so close the session now. Otherwise it
+            # would stay open as long as the kazoo client exists.
             threading.Thread(target=_end, args=(client,), name="holdfast-zookeeper-close", daemon=True).start()
             self._finish(Misuse(
                 f"ZooKeeper at {self.target.where} grants sessions of {granted_s:g} s at most, and ttl_s="
@@ -166,10 +171,8 @@ class ZooKeeperSession:
         self._finish()
         self.on_ready()
 
-    # -- requests
-
     def is_read_by(self, thread: threading.Thread) -> bool:
-        """Return whether ``thread`` receives the replies of this session."""
+        """Return whether ``thread`` is the one that reads ZooKeeper's replies for this session."""
         return self.client is not None and self.client._connection._connection_routine is thread
 
     def exchange(self, requests: Sequence[Any], done: Callable[[list[Any]], None]) -> None:
@@ -185,7 +188,7 @@ class ZooKeeperSession:
 
     def on_timeout(self) -> None:
         """Reconnect if the connection has been silent for too long."""
-        # Called when a reply is late.
+        # This method is called when a reply from ZooKeeper is overdue.
         client = self.client
         silent = self._received_at < self._sent_at <= monotonic() - self.target.silence_s
         if silent and client is not None and client.connected:
@@ -197,7 +200,7 @@ class ZooKeeperSession:
         if client is not None and client.connected and len(client.hosts) > 1:
             break_connection(client)
 
-    # -- closing
+    # The following methods end the ZooKeeper session, or drop it after a fork.
 
     def close(self) -> None:
         """Close the session. ZooKeeper then releases all locks of this client."""

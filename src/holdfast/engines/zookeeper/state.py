@@ -41,16 +41,21 @@ class OwnClaim:
         self.parent = parent
         self.path = path
         self.token = token
-        # Whether a request to join the queue was answered. If so, a repeated request must not delete the entry.
+        # Whether this queue entry has been confirmed to the caller. After that, a repeated request to join the queue
+        # must not delete the entry.
         self.settled = False
         self.admitted = False
-        self.waited = False  # whether the claim had to wait, so that other claims may wait behind it
+        # Whether this client had to wait for the lock, in which case others may be waiting behind it.
+        self.waited = False
         self.wanted = False
-        self.leaving = False  # a request to delete the claim was sent
-        self.checking = False  # whether the queue is being read to learn the claim's status
-        # Maps the name of a ZooKeeper node to all claims that watch it.
+        self.leaving = False  # whether a request to delete this queue entry has been sent
+        # This is true while the lock's queue is being read to find out whether this client has got the lock.
+        self.checking = False
+        # Maps the name of each ZooKeeper node that this queue entry watches to the set of all this client's
+        # entries that share the watch.
         self.watched: dict[str, set[OwnClaim]] = {}
-        # The entry just ahead, if this client gets the lock as soon as that entry is deleted. Otherwise ''.
+        # This is the name of the entry just ahead in the queue, if deleting that entry is enough to give this client
+        # the lock. Otherwise it is ''.
         self.predecessor = ""
 
     @property
@@ -65,8 +70,8 @@ class OwnClaim:
 class SessionState:
     """The locks that one client has or waits for, and the ZooKeeper nodes that it knows."""
 
-    # `deliver` is called with notifications, or is None if the client does not want any. `on_overload` is called if the
-    # server has too many requests.
+    # `deliver` is the callback that receives notifications about this client's locks, or None if the client has not
+    # subscribed. `on_overload` is a callback for when the ZooKeeper server is overloaded with requests.
 
     def __init__(self, target: ZooKeeperTarget, namespace: str) -> None:
         self.target = target
@@ -77,19 +82,25 @@ class SessionState:
         self.reset()
 
     def reset(self) -> None:
-        """Reset everything to the state of a new client. A forked child process needs this, too."""
+        """Forget the ZooKeeper session, all locks and all cached data, as if the client were new. This is also used in
+        a child process after a fork.
+        """
         self.inbox = secrets.token_hex(8)
         self.lock = threading.RLock()
         self.deliver: Deliver | None = None
         # A new number for each session of this client, and 0 while there is no session.
         self.session_id = 0
-        # Maps the address of a queue to this client's claims in it, by their ids.
+        # Maps the address of a lock's queue to this client's entries (claims) in that queue, keyed by claim id.
         self.claims: dict[str, dict[str, OwnClaim]] = {}
-        # Claims that may exist, because the request to create the claim got no reply.
+        # These queue entries may or may not exist in ZooKeeper, because the request to create them got no reply.
         self.unanswered: set[tuple[str, str]] = set()
-        self.parents: set[str] = set()  # the queues' nodes that existed when they were last used
-        self.contents: dict[str, Any] = {}  # the data of the claims' nodes, which never changes
-        self.addresses: list[str] = []  # the names of all queues, kept while they are listed page by page
+        # These are the paths of the lock queues' parent nodes that existed in ZooKeeper when
+        # this client last used them.
+        self.parents: set[str] = set()
+        # Caches the data of each queue entry's ZooKeeper node by path, since that data never changes.
+        self.contents: dict[str, Any] = {}
+        # Caches the addresses of all lock queues while a caller lists them page by page.
+        self.addresses: list[str] = []
         self._tombstones: deque[tuple[float, str]] = deque()
 
     def turnstile_path(self, address: str) -> str:
@@ -100,18 +111,23 @@ class SessionState:
         return f"{self.space}/c/{node_name(name)}"
 
     def checked(self, reply: Any, wrote: bool = True) -> Any:
-        """Return a reply of ZooKeeper unchanged, or raise the exception for an error."""
+        """Return a reply from ZooKeeper if the request succeeded. If it is an error, raise the
+        matching holdfast exception.
+        """
         # `wrote` says whether the request may have changed something.
         if isinstance(reply, exceptions.ThrottledOpError):
             self.on_overload()
         return checked(reply, self.target, wrote)
 
     def notify(self, kind: str, key: str) -> None:
-        """Send this client a notification about a lock."""
+        """Pass a notification about a lock to this client's listener, if it has one.
+
+        ``kind`` says what happened, and ``key`` identifies the lock request or the queue concerned.
+        """
         if self.deliver is not None:
             self.deliver(Signal(kind, key))
 
-    # -- claims
+    # The following methods keep track of this client's claims (its entries in the queues of locks).
 
     def own_claim(self, turnstile: Turnstile, claim_id: str) -> OwnClaim | None:
         return self.claims.get(turnstile.address, {}).get(claim_id)
@@ -126,15 +142,21 @@ class SessionState:
             return [own for claims in self.claims.values() for own in claims.values()]
 
     def add(self, session_id: int, own: OwnClaim) -> None:
-        """Remember that this client is in a queue. Raise `Unavailable` if the session has ended meanwhile."""
+        """Record ``own``, this client's new entry in a lock's queue. Raise `Unavailable` if the ZooKeeper session
+        ``session_id``, in which the entry was created, has ended since.
+        """
         with self.lock:
             if session_id != self.session_id:
-                raise Unavailable("the session with ZooKeeper ended during this call; a new one is being opened")
+                raise Unavailable(
+                    "the session with ZooKeeper ended during this call to acquire a lock; a new session is being opened"
+                )
             self.claims.setdefault(own.turnstile.address, {})[own.id] = own
             self.unanswered.discard((own.turnstile.address, own.id))
 
     def remove(self, own: OwnClaim) -> None:
-        """Forget an entry in a queue that this client has left."""
+        """Discard the local record of ``own``, this client's entry in a lock's queue, after the
+        client has left that queue.
+        """
         with self.lock:
             address = own.turnstile.address
             claims = self.claims.get(address, {})
@@ -147,7 +169,9 @@ class SessionState:
             own.watched.clear()
 
     def has(self, own: OwnClaim) -> bool:
-        """Return whether this client still has or waits for a lock."""
+        """Return whether ``own``, an entry of this client in a lock's queue, is still current: the client still holds
+        the lock or waits for it with this entry.
+        """
         return self.own_claim(own.turnstile, own.id) is own
 
     def adopt(self, turnstile: Turnstile, queued: QueuedClaim, parent: str, stat: Any) -> OwnClaim | None:
@@ -158,7 +182,7 @@ class SessionState:
         return own
 
     def end_session(self) -> list[OwnClaim]:
-        """Forget all locks of a session that has ended, and return them."""
+        """Handle the end of the ZooKeeper session: forget this client's entries in all lock queues, and return them."""
         with self.lock:
             self.session_id = 0
             lost = self.all_claims()
@@ -170,10 +194,12 @@ class SessionState:
             self.contents.clear()
         return lost
 
-    # -- nodes
+    # The following methods keep track of the ZooKeeper nodes that this client has created.
 
     def knows_parent(self, parent: str) -> bool:
-        """Return whether the ZooKeeper node of a queue was created before."""
+        """Return whether this client has already seen ``parent``, the ZooKeeper node of a lock's queue, so that it need
+        not be created. Remember the node for later calls.
+        """
         if parent in self.parents:
             return True
         if len(self.parents) >= MAX_NODES:
@@ -183,7 +209,7 @@ class SessionState:
 
     def add_tombstone(self, path: str) -> list[Any]:
         """Remember a new tombstone: a ZooKeeper node which says that a client has left a queue."""
-        # Return the requests that delete old tombstones.
+        # Returns delete requests, for the caller to send, for the tombstones that are older than `TOMBSTONE_S` seconds.
         now = monotonic()
         self._tombstones.append((now, path))
         requests: list[Any] = []

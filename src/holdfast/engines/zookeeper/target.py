@@ -73,12 +73,12 @@ class ZooKeeperTarget:
 
 def session_for(ttl_s: float) -> float:
     """Return the session timeout that is needed for leases of ``ttl_s`` seconds."""
-    # The leader hears from the client late, so the session timeout is longer than the lease.
+    # ZooKeeper's leader may learn of a client's heartbeats with a delay, so the session timeout must exceed the lease.
     return 1.5 * ttl_s + 1.5
 
 
 def ttl_within(session_timeout_s: float) -> float:
-    """Return the longest lease, in seconds, that this session timeout allows."""
+    """Return the longest lease, in seconds, that is safe with this ZooKeeper session timeout."""
     return round((session_timeout_s - 1.5) / 1.5, 3)
 
 
@@ -92,8 +92,12 @@ def target_at(url: str) -> ZooKeeperTarget:
     before, _, path = rest.partition("/")
     login, at, hosts = before.rpartition("@")
     if "@" in path + query:
-        # The URL was split inside the password, so the error must not show any part of the URL.
-        raise Misuse(f"{scheme}:// has an @ after its hosts: write it as %40, and in a password / ? @ as %2F %3F %40")
+        # An @ here probably means that a / or ? in the password was taken for a separator. Any part of the URL may then
+        # contain some of the password, so the error message quotes none of it.
+        raise Misuse(
+            f"this {scheme}:// URL has an @ after its hosts: write it as %40, and in a password write / ? @ as "
+            "%2F %3F %40"
+        )
     given = parse_options(query, may_be_empty=False)
     if unknown := given.keys() - set(OPTIONS):
         raise Misuse(f"{scheme}:// knows no option {', '.join(sorted(unknown))}; known options: {', '.join(OPTIONS)}")
@@ -101,7 +105,10 @@ def target_at(url: str) -> ZooKeeperTarget:
     if at:
         user, colon, password = login.partition(":")
         if not (user and colon):
-            raise Misuse(f"{scheme}:// takes user:password before the @; in a password write / ? @ as %2F %3F %40")
+            raise Misuse(
+                f"{scheme}:// takes user:password before the @; in a password, write the characters / ? @ as %2F "
+                "%3F %40"
+            )
         options["auth_data"] = [("digest", f"{unquote(user)}:{unquote(password)}")]
     if scheme == "zookeepers":
         names = {"ca": "ca", "cert": "certfile", "key": "keyfile", "key_password": "keyfile_password"}
@@ -109,7 +116,7 @@ def target_at(url: str) -> ZooKeeperTarget:
         verify = _choice(given, "verify", {"yes": True, "no": False}, "yes")
         options |= {"use_ssl": True, "verify_certs": verify, "check_hostname": verify}
     elif tls := given.keys() & {"ca", "cert", "key", "key_password", "verify"}:
-        raise Misuse(f"{', '.join(sorted(tls))} needs TLS: use zookeepers://")
+        raise Misuse(f"the URL option {', '.join(sorted(tls))} needs TLS: use zookeepers:// instead of zookeeper://")
     acls = {"open": security.OPEN_ACL_UNSAFE, "creator": security.CREATOR_ALL_ACL}
     acl = _choice(given, "acl", acls, "creator" if at else "open")
     return ZooKeeperTarget(_hosts(hosts, scheme), _chroot(path), _session_timeout_s(given), acl, options)
@@ -145,7 +152,10 @@ def _hosts(text: str, scheme: str) -> str:
 
 def _chroot(path: str) -> str:
     if "," in path:
-        raise Misuse("the chroot comes once, after the last host: host1:port,host2:port/chroot (write a comma as %2C)")
+        raise Misuse(
+            "a ZooKeeper URL must give the chroot only once, after the last host: host1:port,host2:port/chroot "
+            "(write a comma in the chroot as %2C)"
+        )
     parts = [unquote(part) for part in path.split("/") if part]
     if any(part in (".", "..") or "\0" in part for part in parts):
         raise Misuse(f"the chroot /{path} is not a valid path in ZooKeeper: . and .. are not allowed")
@@ -164,8 +174,8 @@ def _session_timeout_s(options: dict[str, str]) -> float:
 def _checked_length(session_timeout_s: float) -> float:
     if ttl_within(session_timeout_s) < MIN_TTL_S:
         raise Misuse(
-            f"a session of {session_timeout_s:g} s is too short to keep leases: give {session_for(MIN_TTL_S):g} s or "
-            f"more, for a ttl_s of {MIN_TTL_S:g} or more"
+            f"a ZooKeeper session timeout of {session_timeout_s:g} s is too short to keep leases: give "
+            f"{session_for(MIN_TTL_S):g} s or more, which allows a ttl_s of {MIN_TTL_S:g} or more"
         )
     return session_timeout_s
 

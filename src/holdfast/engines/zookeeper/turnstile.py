@@ -49,14 +49,16 @@ def queue_of(children: Any, state: SessionState) -> ClaimQueue:
 
 
 def read_queue(parent: str, state: SessionState) -> Operation[ClaimQueue]:
-    """Read the queue of a lock from ZooKeeper."""
+    """Read the queue of a lock from ZooKeeper, where its entries are the children of the
+    node at the path ``parent``.
+    """
     synced, children = yield [state.sync, GetChildren(parent, None)]
     state.checked(synced, wrote=False)
     return queue_of(children, state)
 
 
 class TurnstileOperations:
-    """Joins and leaves the queues of locks in ZooKeeper, and renews leases."""
+    """The operations on lock queues in ZooKeeper: joining a queue, leaving it, and renewing leases."""
 
     # Most methods are generators: they yield requests to ZooKeeper, and are sent the replies.
 
@@ -65,14 +67,15 @@ class TurnstileOperations:
         self._session = session
         self._watcher = watcher
 
-    # -- enter
+    # The following methods add this client to the queue of a lock.
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Operation[ClaimStatus]:
         """Join the queue of a lock. Return whether this client is admitted or has to wait."""
         state = self.state
         for _ in range(TRIES):
             own = state.own_claim(turnstile, claim.id)
-            if own is not None and own.leaving:  # an earlier request to delete the claim got no reply
+            if own is not None and own.leaving:
+                # An earlier attempt to delete this entry from the queue got no reply, so finish the deletion first.
                 yield from self._delete(own)
                 continue
             if own is None and (nowait or (turnstile.address, claim.id) in state.unanswered):
@@ -99,7 +102,7 @@ class TurnstileOperations:
 
     def _may_fit(self, turnstile: Turnstile, claim: Claim, queue: ClaimQueue) -> Operation[bool]:
         """Return whether the lock is free for a client that does not want to wait."""
-        # If not, tell the holders of the lock that this client was refused.
+        # If the lock is not free, also tell its holders that another client wanted it.
         if len(queue):
             rule.check_capacity(turnstile, queue.capacity_of(turnstile))
         if queue.fits(claim.weight, turnstile.capacity):
@@ -180,13 +183,15 @@ class TurnstileOperations:
         own = self.state.adopt(turnstile, queued, parent, self.state.checked(stat))
         if own is None:
             raise Unavailable(
-                f"{turnstile.address} still has this claim from an earlier session, which has not expired yet"
+                f"the queue of {turnstile.address} still has this client's request from an earlier session "
+                "with ZooKeeper: try again when that session has expired"
             )
         return own
 
     def _mark_wanted(self, parent: str, queue: ClaimQueue) -> Operation[None]:
         """Tell the holders of a lock that another client wants it."""
-        # That client was refused because it did not want to wait.
+        # This is for a client that tried the lock without waiting. It has no queue entry for the holders to see, so
+        # create a ZooKeeper node as a marker.
         admitted = queue.admitted
         if admitted and not queue.is_marked(last := queue.claim(admitted - 1)):
             (reply,) = yield [Create2(f"{parent}/{wanted_name(last)}", b"", self.state.target.acl, EPHEMERAL)]
@@ -198,14 +203,17 @@ class TurnstileOperations:
         if queue.orphans:
             self._session.exchange([Delete(f"{parent}/{name}", -1) for name in queue.orphans], ignore)
 
-    # -- leave
+    # The following methods remove a client from the queue of a lock.
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Operation[bool]:
-        """Leave the queue of a lock. Return whether this client was in the queue."""
+        """Release the lock ``turnstile`` or stop waiting for it, by deleting the queue entry ``claim_id``. Return
+        whether the entry existed.
+        """
         # With `tombstone`, ZooKeeper remembers that the client has left, so that a delayed request cannot add it again.
         state, parent = self.state, self.state.turnstile_path(turnstile.address)
         own = state.own_claim(turnstile, claim_id)
-        existed = own is not None and own.leaving  # an earlier request to delete the claim got no reply
+        # If an earlier attempt to delete this queue entry got no reply, the entry counts as having existed.
+        existed = own is not None and own.leaving
         if own is not None and not tombstone and (yield from self._delete(own)):
             return True
         for _ in range(TRIES):
@@ -214,7 +222,8 @@ class TurnstileOperations:
                 return earlier
             queued = queue.find(claim_id)
             if queued is not None and own is None and not tombstone:
-                # Store no tombstone: the evicted client would take it for a release of its own.
+                # This evicts another client's entry. Leave no tombstone (a record of a release), because the evicted
+                # client would conclude from it that it had released the lock itself.
                 (reply,) = yield [Delete(f"{parent}/{queued.name}", -1)]
                 if isinstance(reply, NoNodeError):
                     continue
@@ -241,23 +250,27 @@ class TurnstileOperations:
             for result in results:
                 self.state.checked(result)
         self.state.remove(own)
-        # An earlier attempt may have deleted the node, although its reply was lost.
+        # Even if the ZooKeeper node is gone, report that it existed if this is a retry: an earlier attempt, whose reply
+        # was lost, may have deleted it.
         return tried or not gone
 
     def _delete_request(self, own: OwnClaim) -> Any:
         """Return the request that deletes this client's entry in the queue of a lock."""
-        # If other clients may wait, the request also changes the data of the entry's ZooKeeper node. The next client
-        # watches this node, and so learns that it has the lock now.
+        # If other clients may be waiting, the request also changes the data of the entry's ZooKeeper node before
+        # deleting it. The next client watches that node, and learns from the change that it now holds the lock.
         delete = Delete(own.path, -1)
         if not (own.admitted and own.waited):
             return delete
         return Transaction([SetData(own.path, b"", -1), delete])
 
     def _add_tombstone(self, parent: str, claim_id: str, queued: QueuedClaim | None, existed: bool) -> Operation[bool]:
-        """Delete a client's entry in a queue, and let ZooKeeper remember that the client has left."""
-        # Return False if other clients have changed the queue meanwhile.
+        """Create a tombstone (a ZooKeeper node which records that the lock request ``claim_id`` has ended), and in the
+        same transaction delete its queue entry ``queued``, if any.
+        """
+        # Return False if the ZooKeeper transaction failed because other clients changed the queue meanwhile.
         state = self.state
-        # The tombstone may end with this session, because a delayed request has no effect after that either.
+        # The tombstone stops a delayed request from recreating the queue entry. It can be an ephemeral node, because
+        # this session's requests have no effect once the session has ended.
         tombstone = f"{parent}/{tombstone_name(claim_id, existed)}"
         steps: list[Any] = [Create(tombstone, b"", state.target.acl, EPHEMERAL)]
         if queued is not None:
@@ -277,8 +290,6 @@ class TurnstileOperations:
             self._session.exchange(expired, ignore)
         return True
 
-    # -- renew
-
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Operation[dict[str, ClaimStatus]]:
         """Confirm that the ZooKeeper session is alive, and return the status of each lease by its id."""
         state = self.state
@@ -287,8 +298,8 @@ class TurnstileOperations:
         for turnstile, claim in items:
             parent, own = state.turnstile_path(turnstile.address), state.own_claim(turnstile, claim.id)
             if own is not None and own.is_member and own.admitted:
-                # In a group, the queue lists all members. If each member read it, the cost would grow with their
-                # square.
+                # For a group membership, check only this member's own node. If every member listed the whole group, the
+                # total cost would be quadratic in the number of members.
                 path = own.path
                 requests[path] = Exists(path, None)
             else:
@@ -298,7 +309,8 @@ class TurnstileOperations:
                 else:
                     requests.setdefault(path, GetChildren(path, None))
             plan.append((turnstile, claim, own, path))
-        # Only the leader knows whether the session has expired, and only the sync request reaches the leader.
+        # Send a sync request along with the reads. Only ZooKeeper's leader knows whether the session has expired, and
+        # the reads do not reach the leader.
         synced, *replies = yield [state.sync, *requests.values()]
         state.checked(synced, wrote=False)
         found = dict(zip(requests, replies, strict=True))

@@ -23,7 +23,8 @@ from .state import Operation, OwnClaim
 class NodeWatch:
     """A watch on a ZooKeeper node."""
 
-    # When the node is deleted, some locks of this client have to be checked.
+    # `claims` holds this client's entries in lock queues whose status has to be checked when
+    # the watched node is deleted.
 
     __slots__ = ("_on_event", "claims", "path")
 
@@ -39,37 +40,41 @@ class NodeWatch:
 class ClaimWatcher:
     """Watches the locks that a client has or waits for, and notifies the client of changes."""
 
-    # `resync` is called whenever changes may have been missed.
+    # The attribute `resync` is a callback that tells the client to re-read its locks whenever
+    # notifications may have been missed.
 
     def __init__(self, session: ZooKeeperSession) -> None:
         self.resync: Callable[[], None] = lambda: None
         self._session = session
         self._state = session.state
         self._turnstiles: dict[str, Turnstile] = {}  # maps an address to the group there whose changes are watched
-        # Each group has a single callback, because kazoo would keep every new callback in memory.
+        # One watch callback is reused for each watched group of processes, because kazoo would keep
+        # every new callback in memory.
         self._children_callbacks: dict[str, Any] = {}
         self._node_watches: dict[str, NodeWatch] = {}  # maps the path of a ZooKeeper node to the watch on it
         session.on_ready = self._on_connected
 
-    # -- waiting claims
+    # The following methods watch the queues in which this client is waiting for a lock.
 
     def watch_waiting(self, own: OwnClaim, queue: ClaimQueue) -> None:
         """Watch a queue in which this client waits for a lock."""
         # The client is notified when it gets the lock, or when its entry was deleted.
         own.waited = True
         own.predecessor = queue.predecessor(own.name)
-        # The client watches its own node, too. Otherwise the end of the client ahead would always look like a free
-        # lock.
+        # Watch this client's own ZooKeeper node, too. Otherwise the client would not notice if that node was deleted,
+        # and would wrongly assume that it has the lock when the client ahead of it leaves.
         names = [name for name in (own.name, *queue.blockers(own.name)) if name not in own.watched]
         if names:
-            # Use GetData: if the node is gone, Exists would set a watch that never ends.
+            # Set the watches with ZooKeeper's GetData request. An Exists request would also set a watch on a node that
+            # is already deleted, and that watch would never end.
             requests = [GetData(f"{own.parent}/{name}", self._node_watch(own, name)) for name in names]
             self._session.exchange(requests, functools.partial(self._on_watches_set, own, names))
 
     def _node_watch(self, own: OwnClaim, name: str) -> NodeWatch:
         path = f"{own.parent}/{name}"
         with self._state.lock:
-            # All claims that watch one node share a callback, because kazoo keeps each callback until it is called.
+            # All lock requests that watch the same ZooKeeper node share one callback, because kazoo keeps every
+            # callback in memory until it fires.
             watch = self._node_watches.get(path)
             if watch is None:
                 watch = self._node_watches[path] = NodeWatch(path, self._on_node_event)
@@ -84,7 +89,9 @@ class ClaimWatcher:
                 self._on_deleted(own, name)
 
     def _on_node_event(self, watch: NodeWatch, event: Any) -> None:
-        if event.type == states.EventType.NONE:  # the connection is broken, and `_on_connected` checks all claims later
+        if event.type == states.EventType.NONE:
+            # An event of type NONE means that the connection broke. Ignore it, because `_on_connected` checks all of
+            # this client's locks after the reconnect.
             return
         with self._state.lock:
             if self._node_watches.get(watch.path) is watch:
@@ -93,7 +100,8 @@ class ClaimWatcher:
         for own in claims:
             name = watch.path[len(own.parent) + 1 :]
             if event.type == states.EventType.CHANGED and name == own.predecessor:
-                # The client ahead has changed its node to report that this client has the lock now.
+                # The previous client in the queue has modified its own ZooKeeper node to signal that it has
+                # passed the lock to this client.
                 if not own.admitted and self._state.has(own):
                     self._on_admitted(own)
             else:
@@ -107,7 +115,9 @@ class ClaimWatcher:
             self._on_gone(own)
 
     def check(self, own: OwnClaim) -> None:
-        """Read the queue in which this client waits."""
+        """Read the queue of a lock from ZooKeeper again, to see whether this client's waiting
+        entry ``own`` now has the lock.
+        """
         # The client is notified if it has the lock now, or if its entry was deleted.
         if own.checking or own.admitted or not self._state.has(own):
             return
@@ -146,7 +156,8 @@ class ClaimWatcher:
         except HoldfastError:
             return None
 
-    # -- admitted claims, and announcing turnstiles: they watch the children of a turnstile's node
+    # The following methods watch the children of a queue's ZooKeeper node, to notice clients that join or leave it.
+    # This is needed for locks that this client holds, and for groups whose members it follows.
 
     def children_callback(self, turnstile: Turnstile) -> Any:
         """Return the function that ZooKeeper's watch calls when clients join or leave a queue."""
@@ -164,8 +175,8 @@ class ClaimWatcher:
             self._state.notify(model.CHANGED, address)
         held = [own for own in self._state.claims_at(address) if own.admitted and not own.wanted and not own.is_member]
         if held:
-            # Only a sole holder watches: if many share the lock, each of them would read the whole queue at each
-            # change.
+            # Set a watch on the queue only if this client holds the lock exclusively. If many clients shared the lock
+            # and all watched, each would re-read the whole queue at every change.
             is_sole = any(own.weight >= turnstile.capacity for own in held)
             listing = GetChildren(held[0].parent, self.children_callback(turnstile) if is_sole else None)
             self._session.exchange([listing], functools.partial(self._on_holders_checked, held))
@@ -203,20 +214,21 @@ class ClaimWatcher:
         ]
 
     def _watch_again(self, turnstile: Turnstile) -> None:
-        """Start to watch a queue again."""
-        # A watch of ZooKeeper ends after each event and each lost connection.
+        """Register a new ZooKeeper watch on the children of a queue's node, after the previous watch has ended."""
+        # A ZooKeeper watch fires only once, and also ends when the connection is lost.
 
         def on_reply(replies: list[Any]) -> None:
-            if isinstance(replies[0], NoNodeError):  # the server has deleted the empty node, and the watch with it
+            if isinstance(replies[0], NoNodeError):
+                # ZooKeeper has deleted the empty queue's node, and its watch too, so set up both again.
                 self._session.exchange(self._watch_requests(turnstile), ignore)
 
         path = self._state.turnstile_path(turnstile.address)
         self._session.exchange([GetChildren(path, self.children_callback(turnstile))], on_reply)
 
-    # -- connections
-
     def _on_connected(self) -> None:
-        """Start all watches again after a reconnect, and check all locks for missed events."""
+        """After a reconnect, register all ZooKeeper watches again, and check this client's locks for
+        changes that it may have missed.
+        """
         self._children_callbacks.clear()
         self._node_watches.clear()
         for turnstile in list(self._turnstiles.values()):
@@ -228,7 +240,7 @@ class ClaimWatcher:
         self.resync()
 
     def reset(self) -> None:
-        """Forget all watches. A forked child process calls this."""
+        """Forget all ZooKeeper watches. This is called in the child process after a fork."""
         self._turnstiles.clear()
         self._children_callbacks.clear()
         self._node_watches.clear()

@@ -50,9 +50,10 @@ REFUSED = (
 
 
 class AwsClients:
-    """The boto3 clients of one service, which are made when they are used.
+    """The boto3 clients for one AWS service, which are created on first use.
 
-    boto3 itself sends nothing twice: holdfast repeats requests, and knows which may have been executed.
+    boto3's own retries are turned off. holdfast retries requests itself, so it knows which of
+    them may have been executed.
     """
 
     def __init__(self, service: str, session: Any, settings: Mapping[str, str], s3: Mapping[str, str] | None = None):
@@ -61,13 +62,14 @@ class AwsClients:
         self._settings = settings
         self._s3 = s3
         self._clients: dict[int, Any] = {}
-        self._mutex = threading.RLock()  # sessions are not thread-safe, clients are
+        # A mutex is needed because boto3 sessions, unlike boto3 clients, are not thread-safe.
+        self._mutex = threading.RLock()
 
     def call(self, method: str, timeout_s: float, **arguments: Any) -> Any:
-        """Send a request, and return the reply.
+        """Call ``method`` of the boto3 client, and return the reply.
 
-        Servers close connections that were idle for some time. A request that meets such a connection is sent again. If
-        that fails too, the first one may have been executed, so its error is raised.
+        If the server has closed the connection, as it does with idle ones, the request is retried. If the retry of a
+        write fails too, the connection error is raised, because the first attempt may have been executed.
         """
         client = self.get(timeout_s)
         broken: Exception | None = None
@@ -78,7 +80,9 @@ class AwsClients:
                 broken = error
             except ERRORS as error:
                 if code_of(error) in CONDITION_FAILED and "endpoint" in self._settings:
-                    client.close()  # MinIO is about to close the connection, and does not say so
+                    # MinIO closes the connection without warning after a failed conditional
+                    # request, so do not reuse it.
+                    client.close()
                 if broken is None or method in READS:
                     raise
                 break
@@ -86,7 +90,7 @@ class AwsClients:
         raise broken
 
     def get(self, timeout_s: float) -> Any:
-        """Return a client whose calls take about ``timeout_s`` seconds at most."""
+        """Return a cached or new boto3 client whose calls time out after about ``timeout_s`` seconds at most."""
         wait_s = max((one for one in TIMEOUTS_S if one <= timeout_s), default=TIMEOUTS_S[0])
         client = self._clients.get(wait_s)
         if client is None:
@@ -104,7 +108,8 @@ class AwsClients:
             retries={"total_max_attempts": 1},
             max_pool_connections=CONNECTIONS,
             user_agent_extra="holdfast",
-            # Other makers' servers do not know the checksums that AWS has added.
+            # Servers from other vendors do not support the newer checksums that AWS has introduced, so use checksums
+            # only where they are required.
             request_checksum_calculation="when_required",
             response_checksum_validation="when_required",
             s3=self._s3,
@@ -119,21 +124,25 @@ class AwsClients:
         return client
 
     def forget(self) -> None:
-        """Make new clients from now on."""
+        """Discard the cached boto3 clients, so that new ones are created when they are next needed."""
         self._clients = {}
 
 
 def _send_at_once(request: Any, **_: Any) -> None:
-    """Send an object without asking first whether the server wants it.
+    """Remove the ``Expect: 100-continue`` header from a boto3 request, so that its body is sent at once.
 
-    The question is meant for large files. It takes a round trip, and some servers close the connection after it.
+    The header is meant for large uploads. It costs a round trip, and some servers close the connection after it.
     """
     if "Expect" in request.headers:
         del request.headers["Expect"]
 
 
 def converted(error: Exception, where: str, rights: str, writes: bool) -> HoldfastError:
-    """Return the exception of holdfast for one of boto3. ``rights`` are the permissions that holdfast needs."""
+    """Convert the boto3 exception ``error`` to a holdfast exception, and return it.
+
+    ``rights`` names the permissions that holdfast needs, for the message if access was denied. ``writes`` says whether
+    the failed request was a write.
+    """
     response: dict[str, Any] = getattr(error, "response", None) or {}
     text = f"{where}: {response.get('Error', {}).get('Message') or error}"
     if isinstance(error, ClientError):
@@ -142,7 +151,7 @@ def converted(error: Exception, where: str, rights: str, writes: bool) -> Holdfa
             return Throttled(text, 1.0 if code == "SlowDown" else 0.2)
         if code in REFUSED:
             return Misuse(f"{text}; holdfast needs {rights}")
-        if code.startswith("ExpiredToken"):  # the program may get new credentials
+        if code.startswith("ExpiredToken"):  # temporary, since the application may refresh its credentials
             return Unavailable(text)
         if 400 <= status < 500:
             return HoldfastError(text)
@@ -166,7 +175,10 @@ ERRORS = (BotoCoreError, ClientError)
 
 
 def parse(url: str, options: Mapping[str, str]) -> tuple[str, str, dict[str, str]]:
-    """Return the host and the path of a URL, and its options. ``options`` has the known ones with an example each."""
+    """Split a DynamoDB or S3 URL into its host, its path and its query options.
+
+    ``options`` maps each allowed option to an example value for error messages. Raises `Misuse` for an invalid URL.
+    """
     address, _, query = url.partition("?")
     scheme, _, rest = address.partition("://")
     if "@" in rest:
@@ -178,6 +190,6 @@ def parse(url: str, options: Mapping[str, str]) -> tuple[str, str, dict[str, str
     if unknown := sorted(set(found) - set(options)):
         raise Misuse(f"a {scheme}:// URL has no option {shown(unknown[0])}; known: {', '.join(options)}")
     if not found.get("endpoint", "http://").startswith(("http://", "https://")):
-        raise Misuse(f"endpoint= is a URL like {options['endpoint']}, not {shown(found['endpoint'])}")
+        raise Misuse(f"endpoint= must be a URL like {options['endpoint']}, not {shown(found['endpoint'])}")
     host, _, path = rest.partition("/")
     return host, path.strip("/"), found

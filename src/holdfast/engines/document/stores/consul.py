@@ -32,14 +32,14 @@ RIGHTS = 'a policy with key_prefix "{}" {{ policy = "write" }}'
 
 
 class ConsulStore(DocumentStore):
-    """The documents in the key-value store of Consul.
+    """A document store that keeps each document under one key in Consul's key-value store.
 
-    ``url`` is like ``consul://:TOKEN@host:8500/folder``, or ``consuls://`` for TLS.
+    ``url`` has the form ``consul://:TOKEN@host:8500/folder``. Use ``consuls://`` for TLS.
     """
 
     name = "consul"
     is_reentrant = True
-    most_bytes = 380_000  # a transaction has 512 KiB at most, in Base64
+    most_bytes = 380_000  # Consul limits a transaction to 512 KiB, and values are sent in Base64.
     waits = True
 
     def __init__(self, url: str) -> None:
@@ -64,8 +64,6 @@ class ConsulStore(DocumentStore):
     @property
     def identity(self) -> str:
         return f"consul:{self._where}/{self._folder}"
-
-    # -- documents
 
     def read(self, key: str, timeout_s: float) -> Document | None:
         return _document(self._get(key, {}, timeout_s)[1])
@@ -95,10 +93,13 @@ class ConsulStore(DocumentStore):
             index, found = self._get(key, options, left_s * 17 / 16 + REPLY_S, waits=True)
         return _document(found)
 
-    # -- requests
+    # The following methods send the HTTP requests to Consul.
 
     def _get(self, key: str, options: Mapping[str, str], timeout_s: float, *, waits: bool = False) -> tuple[str, Any]:
-        """Return Consul's index for a key, and the parsed reply, or None if there is no such key."""
+        """Read ``key`` from Consul, and return the pair (value of the X-Consul-Index header, parsed JSON reply).
+
+        The parsed reply is None if the key does not exist.
+        """
         path = f"/v1/kv/{quote(self._folder + key)}?{urlencode({'consistent': '', **options})}"
         status, headers, data = self._send("GET", path, None, timeout_s, waits=waits)
         if status not in (200, 404):
@@ -106,7 +107,10 @@ class ConsulStore(DocumentStore):
         return headers.get("X-Consul-Index", "0"), json.loads(data) if status == 200 else None
 
     def _transact(self, operation: dict[str, Any], timeout_s: float) -> Any:
-        """Execute an operation, and return its results, or None if the key has another version by now."""
+        """Execute one key-value operation as a Consul transaction, and return its results.
+
+        Return None if the transaction was rejected because the key no longer has the expected version.
+        """
         status, _, data = self._send("PUT", "/v1/txn", [{"KV": operation}], timeout_s)
         if status not in (200, 409):
             raise self._error(status, data, is_write=True)
@@ -125,7 +129,8 @@ class ConsulStore(DocumentStore):
         if waits and self._is_closed:
             raise Unavailable(f"the connections to Consul at {self._where} were closed")
         self._is_closed = False
-        pool = self._pool  # `close` replaces it
+        # Remember which pool the connection comes from, because `close` may replace `self._pool` during the request.
+        pool = self._pool
         connection = self._connect(pool, timeout_s, waits)
         try:
             return connection.send(method, path, body, "", max(0.001, until - monotonic()))
@@ -138,7 +143,8 @@ class ConsulStore(DocumentStore):
 
     def _connect(self, pool: ConnectionPool[ApiConnection], timeout_s: float, waits: bool) -> ApiConnection:
         try:
-            # A query that waits must not keep a connection from short calls.
+            # A Consul blocking query (`waits`) opens an extra connection if none is free, so that it
+            # does not hold up short calls.
             connection = pool.take(timeout_s, waits=not waits)
         except OSError as error:
             if isinstance(error, HoldfastError):
@@ -202,16 +208,18 @@ class _ConsulAccess(ClusterAccess):
 
 
 def _parse(url: str) -> tuple[_ConsulAccess, str]:
-    """Return the access to the agent that a URL names, and the folder of the keys."""
+    """Parse a ``consul://`` URL. Return the Consul agent's address and credentials, and the
+    prefix for holdfast's keys.
+    """
     address, _, query = url.partition("?")
     scheme, _, rest = address.partition("://")
     options = parse_options(query, may_be_empty=False)
     if unknown := sorted(set(options) - set(OPTIONS)):
         raise Misuse(f"a consul:// URL has no option {shown(unknown[0])}; known: {', '.join(OPTIONS)}")
     if options and scheme == "consul":
-        raise Misuse(f"{next(iter(options))}= is for TLS: write consuls://")
+        raise Misuse(f"the URL option {next(iter(options))}= is for TLS only: write consuls:// instead of consul://")
     if options.get("verify", "yes") not in ("yes", "no"):
-        raise Misuse(f"verify= is yes or no, not {shown(options['verify'])}")
+        raise Misuse(f"the URL option verify= must be yes or no, not {shown(options['verify'])}")
     authority, _, folder = rest.partition("/")
     login, _, where = authority.rpartition("@")
     try:
@@ -220,7 +228,10 @@ def _parse(url: str) -> tuple[_ConsulAccess, str]:
     except ValueError:
         host, port = "", 0
     if not is_host(host) or "@" in folder:
-        raise Misuse("the host or port in this consul:// URL is not valid; in a token write / ? @ % as %2F %3F %40 %25")
+        raise Misuse(
+            "the host or port in this consul:// URL is not valid; if the URL contains a token, special "
+            "characters may be the cause: in a token write / as %2F, ? as %3F, @ as %40 and % as %25"
+        )
     host = f"[{host}]" if ":" in host else host
     server = f"{'https' if scheme == 'consuls' else 'http'}://{host}:{port}"
     folder = unquote(folder).strip("/") or "holdfast"

@@ -52,14 +52,14 @@ _TABLE = re.compile(r"[A-Za-z0-9_.-]{3,255}")
 
 
 class DynamoStore(DocumentStore):
-    """The documents in one table of DynamoDB.
+    """A document store that keeps holdfast's data in one DynamoDB table.
 
     ``session`` is a `boto3.Session`, or a URL like ``dynamodb://eu-west-1/holdfast``. With ``create=True``, the table
     is created if it does not exist.
     """
 
     name = "dynamodb"
-    most_bytes = 390_000  # an item has 400 KB at most, with its names
+    most_bytes = 390_000  # DynamoDB limits an item to 400 KB, including the names of its attributes.
 
     def __init__(
         self,
@@ -90,8 +90,6 @@ class DynamoStore(DocumentStore):
     def identity(self) -> str:
         return f"dynamodb:{self._where}/{self.table}"
 
-    # -- documents
-
     def read(self, key: str, timeout_s: float) -> Document | None:
         found = self._call("get_item", timeout_s, Key=_key(key), ConsistentRead=True).get("Item")
         return None if found is None else Document(found["text"]["S"], found["version"]["S"])
@@ -100,7 +98,8 @@ class DynamoStore(DocumentStore):
         new = hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
         item = {**_key(key), "text": {"S": text}, "version": {"S": new}}
         if (kept_s := keep_s(key, text)) is not None:
-            # AWS accepts no requests from a machine whose clock is wrong by more than some minutes.
+            # The local clock is accurate enough for the expiry time, because AWS rejects requests from a machine whose
+            # clock is off by more than a few minutes.
             item["expires"] = {"N": str(round(wall() + kept_s))}
         return new if self._change("put_item", version, timeout_s, Item=item) else None
 
@@ -129,10 +128,12 @@ class DynamoStore(DocumentStore):
                 complete = min(complete, reply["LastEvaluatedKey"]["name"]["S"])
         return sorted(key for key in found if after < key <= complete)
 
-    # -- requests
+    # The following helpers send the requests to DynamoDB.
 
     def _change(self, method: str, version: Any, timeout_s: float, **arguments: Any) -> bool:
-        """Write or delete an item if it still has a version. Return whether that was so."""
+        """Call the DynamoDB ``method`` that writes or deletes an item, on the condition that the item still has
+        ``version`` (or does not exist, if that is None). Return whether the condition held.
+        """
         if version is None:
             condition: dict[str, Any] = {"ConditionExpression": "attribute_not_exists(slot)"}
         else:
@@ -161,7 +162,9 @@ class DynamoStore(DocumentStore):
                 self._create()
 
     def _create(self) -> None:
-        """Create the table, if that was asked for, and wait until it can be used."""
+        """Create the missing DynamoDB table and wait until it is usable. Raise `Misuse` unless the user has enabled
+        this with ``create=true``.
+        """
         if not self._creates:
             raise Misuse(
                 f"{self._where} has no table {self.table}: add ?create=true to the URL, or run: "
@@ -172,7 +175,8 @@ class DynamoStore(DocumentStore):
             try:
                 client.create_table(TableName=self.table, **TABLE)
             except aws.ERRORS as error:
-                if aws.code_of(error) != "ResourceInUseException":  # another client was faster
+                if aws.code_of(error) != "ResourceInUseException":
+                    # ResourceInUseException means that another client has just created the table.
                     raise
             attempts = {"Delay": 1, "MaxAttempts": round(CREATION_S)}
             client.get_waiter("table_exists").wait(TableName=self.table, WaiterConfig=attempts)
@@ -181,27 +185,33 @@ class DynamoStore(DocumentStore):
         try:
             cleaning = {"Enabled": True, "AttributeName": "expires"}
             client.update_time_to_live(TableName=self.table, TimeToLiveSpecification=cleaning)
-        except aws.ERRORS as error:  # another client was faster, or it is not DynamoDB itself
-            log.info("DynamoDB may not delete old documents: %s", error)
+        except aws.ERRORS as error:  # another client enabled expiry first, or the server only emulates DynamoDB
+            log.info(
+                "could not enable time to live on the DynamoDB table, so old documents may not be deleted: %s", error
+            )
 
     def abandon(self) -> None:
         self._clients.forget()
 
 
 class _ConditionFailedError(Exception):
-    """Raised if an item has another version by now."""
+    """Raised when a conditional write to DynamoDB fails because the item no longer has the expected version."""
 
 
 def _key(key: str) -> dict[str, Any]:
-    """Return the attributes that identify the item of a document."""
+    """Return the DynamoDB primary key of the item that stores the document ``key``."""
     return {"slot": {"N": str(crc32(key.encode()) % SLOTS)}, "name": {"S": key}}
 
 
 def _parse(url: str) -> tuple[dict[str, str], str, bool]:
-    """Return the settings for boto3 in a URL, the name of the table, and whether to create it."""
+    """Parse a ``dynamodb://`` URL. Return the connection settings for boto3, the name of the table, and
+    whether to create the table.
+    """
     region, table, options = aws.parse(url, OPTIONS)
     if not _TABLE.fullmatch(table or "holdfast"):
-        raise Misuse(f"the URL is dynamodb://REGION/TABLE, and {shown(table)} is no name of a table")
+        raise Misuse(
+            f"{shown(table)} is not a valid DynamoDB table name; the URL must have the form dynamodb://REGION/TABLE"
+        )
     if (creates := options.pop("create", "false")) not in ("true", "false"):
-        raise Misuse(f"create= is true or false, not {shown(creates)}")
+        raise Misuse(f"the URL option create= must be true or false, not {shown(creates)}")
     return {"region": region, **options}, table or "holdfast", creates == "true"

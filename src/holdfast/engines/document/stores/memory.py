@@ -15,7 +15,8 @@ from ..store import Document, DocumentStore, DocumentWatch
 class MemoryStore(DocumentStore):
     """A store of documents in the memory of this process."""
 
-    # `tells_time`, `waits` and `watches` say which optional features it has, so that tests can try all of them.
+    # The arguments `tells_time`, `waits` and `watches` switch the optional methods `time`, `wait` and `watch` on or
+    # off, so that tests can cover stores with and without each of them.
 
     name = "memory-store"
     is_reentrant = True
@@ -81,7 +82,7 @@ class MemoryStore(DocumentStore):
 
 
 class _MemoryWatch(DocumentWatch):
-    """Reports the changes of documents in memory, in a thread of its own."""
+    """A watch on the in-memory document store, which reports changed documents from a background thread."""
 
     def __init__(self, documents: dict[str, Document], report: Callable[[str, Document | None], None]) -> None:
         self.changes: ThreadQueue[str | None] = ThreadQueue()

@@ -43,9 +43,9 @@ REFUSED = (13, 18, 8000)
 
 
 class MongoStore(DocumentStore):
-    """The documents in one collection of a MongoDB database.
+    """A backend that stores holdfast's locks as documents in one MongoDB collection.
 
-    ``client`` is a `pymongo.MongoClient`, whose settings for reads and writes do not count here, or a URL like
+    ``client`` is a `pymongo.MongoClient`, whose read and write settings are ignored, or a URL like
     ``mongodb://user:password@host1,host2/database?replicaSet=rs0&collection=holdfast``.
     """
 
@@ -81,8 +81,6 @@ class MongoStore(DocumentStore):
     def identity(self) -> str:
         return self._identity
 
-    # -- documents
-
     def read(self, key: str, timeout_s: float) -> Document | None:
         with self._call(timeout_s) as documents:
             found = documents.find_one({"_id": key})
@@ -99,7 +97,7 @@ class MongoStore(DocumentStore):
                 self._clean_up(documents)
             try:
                 done = documents.update_one(same, [{"$set": fields}], upsert=version is None)
-            except DuplicateKeyError:  # the document exists
+            except DuplicateKeyError:  # The upsert was meant to create the document, but it already exists.
                 return None
         return new if done.matched_count or done.upserted_id is not None else None
 
@@ -113,7 +111,9 @@ class MongoStore(DocumentStore):
             return [found["_id"] for found in documents.find({"_id": range}, {"_id": 1}).sort("_id", 1).limit(1000)]
 
     def _clean_up(self, documents: Any) -> None:
-        """Let the MongoDB server delete unused documents by itself."""
+        """Create a TTL index on the collection ``documents``, so that MongoDB itself deletes expired documents.
+        Log a warning if that fails.
+        """
         try:
             documents.create_index("expires", expireAfterSeconds=0)
         except OperationFailure as error:
@@ -122,7 +122,7 @@ class MongoStore(DocumentStore):
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch:
         return MongoWatch(lambda: self._documents(opens=False), report)
 
-    # -- the client
+    # The following methods manage the pymongo client.
 
     @contextlib.contextmanager
     def _call(self, timeout_s: float, *, writes: bool = False) -> Generator[Any]:
@@ -157,7 +157,8 @@ class MongoStore(DocumentStore):
             self._is_closed = True
 
     def abandon(self) -> None:
-        # A client of the user's goes on in the child process, as PyMongo allows it, with a warning.
+        # Only a MongoClient that holdfast created from a URL is replaced after a fork. One that the user passed in
+        # stays in use in the child process, which PyMongo allows, with a warning.
         if self._url and self._client is not None:
             self._inherited.append(self._client)
             self._client = None
@@ -172,7 +173,9 @@ def _text(error: PyMongoError) -> str:
 
 
 def _converted(error: PyMongoError, writes: bool) -> HoldfastError:
-    """Return the exception of holdfast for an exception of PyMongo."""
+    """Convert a PyMongo exception into the matching holdfast exception. ``writes`` says whether the
+    failed request was a write.
+    """
     text = _text(error)
     code = error.code if isinstance(error, OperationFailure) else None
     if code in REFUSED:
@@ -196,7 +199,8 @@ def _parse(url: str, database: str, collection: str) -> tuple[str, str, str, str
     where, _, path = address.partition("://")[2].rpartition("@")[2].partition("/")
     if not where:
         raise Misuse("this mongodb:// URL names no host: write mongodb://host/database")
-    if url.startswith("mongodb://"):  # to check the other kind would need the network
+    if url.startswith("mongodb://"):
+        # A mongodb+srv:// URL is not validated here, because parsing it would need the network.
         try:
             parse_uri(url, warn=False)
         except (PyMongoError, ValueError) as error:
@@ -206,7 +210,10 @@ def _parse(url: str, database: str, collection: str) -> tuple[str, str, str, str
 
 
 def _access(url: str, where: str) -> ServerAccess:
-    """Return what a URL says about the security of the connections."""
+    """Return the security settings of a MongoDB URL: whether it has a login, uses TLS, and verifies certificates.
+
+    ``where`` has the servers' addresses, separated by commas.
+    """
     address, _, query = url.lower().partition("?")
     has_tls = address.startswith("mongodb+srv://") or "tls=true" in query or "ssl=true" in query
     is_checked = not any(option in query for option in ("tlsinsecure=true", "tlsallowinvalid"))

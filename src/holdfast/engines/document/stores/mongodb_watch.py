@@ -35,9 +35,10 @@ NO_STREAMS = (59, 115, 136, 303, 40324, 40573)
 
 
 class MongoWatch(DocumentWatch):
-    """Reports changes in a thread of its own."""
+    """A watch that reports changes to documents in a MongoDB collection, from a background thread."""
 
-    # `documents` returns the collection, or raises an error if the connections were closed.
+    # `documents` is a function that returns the MongoDB collection. It raises an error if the store's
+    # connections have been closed.
 
     def __init__(self, documents: Callable[[], Any], report: Callable[[str, Document | None], None]) -> None:
         self._documents = documents
@@ -84,10 +85,10 @@ class MongoWatch(DocumentWatch):
                     self._poll(self._documents())
             except (PyMongoError, HoldfastError) as error:
                 if isinstance(error, OperationFailure) and error.code in NO_STREAMS:
-                    log.info("reading every %g s, because this MongoDB has no change streams", POLL_S)
+                    log.info("polling for changes every %g s, because this MongoDB has no change streams", POLL_S)
                     self._has_streams = False
                 elif self._followed <= self._covered:
-                    log.debug("the change stream broke: %s", error)
+                    log.debug("the MongoDB change stream broke, and will be opened again: %s", error)
                     self._pause()
 
     def _pause(self) -> None:
@@ -95,7 +96,9 @@ class MongoWatch(DocumentWatch):
             self._wake.get(POLL_S)
 
     def _listen(self, documents: Any) -> None:
-        """Report the present state of all watched documents, and then each change."""
+        """Open a MongoDB change stream on the collection ``documents``. Report the current state of each watched
+        document, and then every change to it.
+        """
         keys = set(self._followed)
         changes: list[dict[str, Any]] = [{"$changeStream": {}}, {"$match": {"documentKey._id": {"$in": sorted(keys)}}}]
         with documents.aggregate(changes, maxAwaitTimeMS=AWAIT_MS) as stream:
@@ -109,14 +112,18 @@ class MongoWatch(DocumentWatch):
                 self._cursor_id = 0
 
     def _poll(self, documents: Any) -> None:
-        """Report the changes of documents by reading them repeatedly."""
+        """Poll the MongoDB collection ``documents``, and report changes to the watched documents. This is the fallback
+        for servers without change streams.
+        """
         versions: dict[str, Any] = {}
         while self._followed and not self._is_closed:
             self._read(documents, set(self._followed), versions)
             self._pause()
 
     def _read(self, documents: Any, keys: set[str], versions: dict[str, Any]) -> None:
-        """Read documents, and report those whose version has changed."""
+        """Read the documents with these ``keys`` from MongoDB, and report each one whose version differs from that in
+        ``versions``, which is updated.
+        """
         with pymongo.timeout(READ_S):
             found = {one["_id"]: one for one in documents.find({"_id": {"$in": sorted(keys)}})}
         for key in keys:
@@ -128,6 +135,6 @@ class MongoWatch(DocumentWatch):
 
 
 def _document(change: dict[str, Any]) -> Document | None:
-    """Return the state of a document after a change, or None if it was deleted."""
+    """Return the new content of a document from a MongoDB change stream event, or None if the document was deleted."""
     fields = change.get("fullDocument") or change.get("updateDescription", {}).get("updatedFields", {})
     return Document(fields["text"], fields["version"]) if "text" in fields else None

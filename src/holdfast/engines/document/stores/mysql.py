@@ -56,15 +56,18 @@ _TABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
 
 
 class MySqlStore(DocumentStore):
-    """The documents in one table of a MySQL or MariaDB database, by default ``holdfast``.
+    """A document store that keeps holdfast's data in one table of a MySQL or MariaDB database. The table's
+    default name is ``holdfast``.
 
-    ``target`` is a URL like ``mysql://user:password@host:3306/database?table=holdfast``, or a connection of PyMySQL.
-    Only the settings of a connection are used: holdfast opens its own, which take no part in your transactions.
+    ``target`` is a URL like ``mysql://user:password@host:3306/database?table=holdfast``, or a PyMySQL
+    connection. If you pass a connection, holdfast only copies its settings. It opens its own connections, which
+    take no part in your transactions.
     """
 
     name = "mysql"
     is_reentrant = True
-    most_bytes = 8 << 20  # the server's default for max_allowed_packet is 16 MiB or more
+    # A document must fit into the server's max_allowed_packet, which is at least 16 MiB by default.
+    most_bytes = 8 << 20
 
     def __init__(self, target: Any, table: str = "holdfast") -> None:
         self._settings, self.table = _parse(target, table) if isinstance(target, str) else (_settings_of(target), table)
@@ -90,8 +93,6 @@ class MySqlStore(DocumentStore):
     @property
     def identity(self) -> str:
         return self._identity
-
-    # -- documents
 
     def read(self, key: str, timeout_s: float) -> Document | None:
         rows = self._query("SELECT document, version FROM {table} WHERE name = %s", (key,), timeout_s)
@@ -119,13 +120,12 @@ class MySqlStore(DocumentStore):
         names = "'version', 'innodb_flush_log_at_trx_commit', 'read_only'"
         return dict(self._query(f"SHOW VARIABLES WHERE Variable_name IN ({names})", (), timeout_s))
 
-    # -- statements
-
     def _query(self, statement: str, values: Sequence[Any], timeout_s: float) -> Sequence[tuple[Any, ...]]:
         """Run an SQL query, and return its rows."""
         try:
             return self._send(statement, values, timeout_s)[1]
-        except OutcomeUnknown as error:  # to read again does no harm
+        except OutcomeUnknown as error:
+            # A query changes nothing, so report a lost reply as `Unavailable`, which is safe to retry.
             raise Unavailable(*error.args) from None
 
     def _execute(self, statement: str, values: Sequence[Any], timeout_s: float) -> int:
@@ -134,7 +134,7 @@ class MySqlStore(DocumentStore):
 
     def _send(self, statement: str, values: Sequence[Any], timeout_s: float) -> tuple[int, Sequence[tuple[Any, ...]]]:
         until = monotonic() + timeout_s
-        pool = self._pool  # `close` replaces it
+        pool = self._pool  # use a local variable, because `close()` may replace `self._pool` during this call
         connection = pool.take(timeout_s)
         try:
             for _ in range(2):
@@ -147,7 +147,10 @@ class MySqlStore(DocumentStore):
                     if number != ER.NO_SUCH_TABLE:
                         raise self._error(number, error, connection) from error
                     self._create_table(connection, until)
-            raise Unavailable(f"the table {self.table} at {self.where} is being dropped again and again")
+            raise Unavailable(
+                f"the table {self.table} at {self.where} is missing again just after it was created: something "
+                "keeps dropping it"
+            )
         except HoldfastError:
             raise
         except BaseException:  # after an interrupt, the reply may still arrive on this connection
@@ -236,7 +239,7 @@ class _Connection:
             return count, cursor.fetchall()
 
     def is_fresh(self) -> bool:
-        """Return whether the connection can still be used after it was idle for some time."""
+        """Ping the MySQL server, and return whether this idle connection still works."""
         try:
             self._connection._read_timeout = 1.0
             self._connection.ping(reconnect=False)
@@ -283,7 +286,9 @@ class _NamedLocks(AdvisoryLocks):
 
 
 def _lock_name(claim_id: str) -> str:
-    """Return the name of the MySQL advisory lock for a client that waits in a queue."""
+    """Return the name of the MySQL advisory lock that belongs to the queue entry ``claim_id``. The next client in
+    the queue waits on that lock.
+    """
     return "holdfast:" + (claim_id if len(claim_id) <= 48 else hashlib.blake2b(claim_id.encode()).hexdigest()[:48])
 
 
@@ -293,7 +298,7 @@ def _settings_of(connection: Any) -> dict[str, Any]:
         raise Misuse(f"MySqlStore takes a URL or a connection of PyMySQL, not {shown(type(connection).__name__)}")
     database: str | bytes | None = connection.db
     if not database:
-        raise Misuse("this connection of PyMySQL names no database: open it with database=…")
+        raise Misuse("the given PyMySQL connection names no database: pass database=… to pymysql.connect()")
     # Newer releases of PyMySQL have a context for TLS even if the user asked for none.
     wants_tls = getattr(connection, "_ssl_required", connection.ssl)
     settings = {name: getattr(connection, name) for name in ("host", "port", "user", "password", "unix_socket")}
@@ -320,7 +325,7 @@ def _parse(url: str, table: str) -> tuple[dict[str, Any], str]:
         )
     database = unquote(parts.path.strip("/"))
     if not database or "/" in database:
-        raise Misuse("a mysql:// URL ends with the name of the database: mysql://user:password@host/database")
+        raise Misuse("a mysql:// URL must end with the name of the database, as in mysql://user:password@host/database")
     settings: dict[str, Any] = {"host": host, "port": int(port), "database": database, **options}
     if "ssl_ca" in options:
         settings |= {"ssl_verify_cert": True, "ssl_verify_identity": True}

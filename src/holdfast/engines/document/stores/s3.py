@@ -31,10 +31,10 @@ _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 
 
 class S3Store(DocumentStore):
-    """The documents in one bucket of S3, or of a store that speaks its protocol.
+    """A document store that keeps holdfast's data as objects in one bucket of S3 or of an S3-compatible service.
 
-    ``session`` is a `boto3.Session`, or a URL like ``s3://bucket/folder?region=eu-west-1``. ``addressing`` is "path",
-    "virtual" or "auto".
+    ``session`` is a `boto3.Session`, or a URL like ``s3://bucket/folder?region=eu-west-1``. ``addressing`` is boto3's
+    addressing style for the bucket: "path", "virtual" or "auto".
     """
 
     name = "s3"
@@ -54,11 +54,16 @@ class S3Store(DocumentStore):
             bucket, folder, settings = aws.parse(session, OPTIONS)
             session = None
         if not _BUCKET.fullmatch(bucket):
-            raise Misuse(f"the URL is s3://BUCKET/FOLDER, and {shown(bucket)} is no name of a bucket")
+            raise Misuse(
+                f"{shown(bucket)} is not a valid name of a bucket; the URL must have the form s3://BUCKET/FOLDER"
+            )
         settings = {name: value for name, value in settings.items() if value}
         addressing = settings.pop("addressing", "auto")
         if addressing not in ("auto", "path", "virtual"):
-            raise Misuse(f"addressing= is path, virtual or auto, not {shown(addressing)}")
+            raise Misuse(
+                "the S3 option addressing= (how the bucket is named in URLs) must be 'path', 'virtual' or "
+                f"'auto', not {shown(addressing)}"
+            )
         self.bucket = bucket
         self._prefix = f"{folder or 'holdfast'}/"
         self._clients = aws.AwsClients("s3", session, settings, {"addressing_style": addressing})
@@ -95,16 +100,17 @@ class S3Store(DocumentStore):
         return None
 
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
-        """Store the text of a document. See `DocumentStore.write`.
+        """Write a document to S3 if it still has the given ``version``. See `DocumentStore.write`.
 
-        If the document is new to this client and there is an empty object, the condition fails. Holdfast then reads
-        the document, and tries again.
+        A deleted document leaves an empty S3 object behind. If this client has not seen that object yet, its attempt to
+        create the document fails like any version conflict. holdfast then reads the document, and tries again.
         """
         if version is None:
             version = self._empty.pop(key, None)
         condition = {"IfNoneMatch": "*"} if version is None else {"IfMatch": version}
         body = text.encode()
-        # A bucket with Object Lock refuses objects without a checksum, and this is the one that all stores know.
+        # A bucket with Object Lock refuses objects without a checksum. Use MD5, because all
+        # S3-compatible services support it.
         checksum = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
         try:
             found = self._call(
@@ -147,7 +153,9 @@ class S3Store(DocumentStore):
             if code == "NoSuchBucket":
                 raise Misuse(f"{self._where} has no bucket {self.bucket}: create it first") from None
             if code == "NotImplemented":
-                raise Unsupported(f"{self._where} knows no conditional writes, so it cannot keep locks") from None
+                raise Unsupported(
+                    f"{self._where} does not support conditional writes, so it cannot keep locks"
+                ) from None
             raise aws.converted(error, self._where, RIGHTS, writes) from error
 
     def abandon(self) -> None:
@@ -155,8 +163,8 @@ class S3Store(DocumentStore):
 
 
 class _ConditionFailedError(Exception):
-    """Raised if an object has another version by now."""
+    """Raised if S3 rejects a conditional write because the object no longer has the expected version."""
 
 
 class _NoObjectError(Exception):
-    """Raised if there is no such object."""
+    """Raised when the requested object does not exist in the S3 bucket."""

@@ -27,8 +27,9 @@ class AsyncNodeConnection(Generic[K]):
         self._group, self._node = group, node
         self._packer = RequestPacker(list(group.script_suffix(identity)))
         self._loop = asyncio.get_running_loop()
-        self._owed = 0  # how many replies are still expected
-        # When a request was last sent while no reply was due. From then on, the server owes a reply.
+        self._owed = 0  # the number of requests sent on this connection that have not been answered yet
+        # This is when the current wait for the server began: the last time that a request was sent while no
+        # other reply was outstanding.
         self._sent_at = 0.0
         self._seen = (0.0, 0)
 
@@ -145,8 +146,10 @@ class AsyncNodeConnections(Generic[K]):
             raise
 
     def raise_refusal(self) -> None:
-        """Raise an exception if an attempt to connect has shown that the configuration is wrong."""
-        # For example, two addresses may lead to the same server.
+        """Raise the configuration error, if any, that a background attempt to connect to a server has found. Each
+        error is raised only once.
+        """
+        # One such configuration error is that two addresses lead to the same server.
         refusal, self._refusal = self._refusal, None
         if refusal is not None:
             raise refusal

@@ -23,7 +23,9 @@ class AsyncNodeSubscribers(Generic[K]):
         self._connections: dict[K, SharedRedisConnection] = {}
 
     def start(self) -> None:
-        """Start a task for each server that has none yet."""
+        """Start an asyncio task that receives pub/sub messages for each Redis server that
+        does not have such a task yet.
+        """
         for node in list(self._targets):
             if node not in self._tasks:
                 self._tasks[node] = asyncio.create_task(self._run(node), name="holdfast-signals")

@@ -66,9 +66,10 @@ class NodeConnection(RedisConnection, Generic[K]):
             self.close()
             raise
         self.sock.settimeout(0)
-        # When data last arrived, or since when the server owes a reply, whichever is later.
+        # The time from which the server's silence is measured: when data last arrived, or when a request was last sent
+        # on an idle connection, whichever is later.
         self.received_at = 0.0
-        # The requests without a reply, each with its index and its round, the oldest first.
+        # The requests that await a reply, oldest first, as (request, index in its batch, number of the batch).
         self.unanswered: deque[tuple[Any, int, int]] = deque()
         self.unsent = memoryview(b"")
         self._group, self._node = group, node
@@ -76,7 +77,8 @@ class NodeConnection(RedisConnection, Generic[K]):
 
     def send(self, requests: Sequence[Any], round: int) -> None:
         """Send requests without waiting for their replies. Raises OSError if the connection is lost."""
-        # `round` is a number that identifies the requests when their replies are read.
+        # `round` is the caller's number for this batch of requests. It is stored with each request, so that replies can
+        # be matched to their batch.
         now = monotonic()
         if not self.unanswered:
             self.received_at = now
@@ -101,9 +103,12 @@ class NodeConnection(RedisConnection, Generic[K]):
                 raise
 
     def receive(self, round: int, wait_s: float = 0.0) -> list[tuple[K, int, Any]]:
-        """Return the replies that have arrived, each with its server and the index of its request."""
-        # Only replies to requests of this `round` are returned; older ones are dropped. Raises OSError if the
-        # connection is lost.
+        """Read the replies that the Redis server has sent, waiting up to ``wait_s`` seconds for data.
+
+        Return a list of ``(server, index of the request, reply)``.
+        """
+        # `round` is the number of the current batch of requests. Late replies to earlier batches are dropped. Raises
+        # OSError if the connection is lost.
         replies: list[tuple[K, int, Any]] = []
         if wait_s > 0:
             self.sock.settimeout(wait_s)
@@ -168,12 +173,12 @@ class NodeConnections(Generic[K]):
         self.idle_since = monotonic()
         self._group, self._generations = group, group.generations
         self._round = 0
-        self._is_writing = False  # whether a part of a request may still have to be sent
+        self._is_writing = False  # True if some connection may still have unsent request data
         self._selector = selectors.DefaultSelector()
         self._arrivals: ThreadQueue[tuple[K, NodeConnection[K] | HoldfastError]] = ThreadQueue()
         self._lock = threading.Lock()
 
-    # -- connecting
+    # The following methods open connections in background threads.
 
     def connect(self, node: K, timeout_s: float) -> None:
         """Start to connect to a Redis server in the background."""
@@ -197,13 +202,16 @@ class NodeConnections(Generic[K]):
             outcome.close()
 
     def close_outdated(self) -> None:
-        """Close the connections to servers that may have been replaced."""
+        """Close each connection that was opened before its server last failed or changed its address, since the
+        server may have been replaced.
+        """
         for node in [node for node, one in self.open.items() if one.generation != self._generations[node]]:
             self._close(node)
 
     def wait_connected(self, timeout_s: float) -> dict[K, HoldfastError | None]:
         """Wait until at least one attempt to connect to a server has succeeded or failed."""
-        # Returns the outcome for each such server: None if it is connected, else the exception.
+        # The result has an entry for each server whose connection attempt has ended: None if it is
+        # connected, or else the exception.
         ended: dict[K, HoldfastError | None] = {}
         while self.connecting:
             try:
@@ -228,8 +236,6 @@ class NodeConnections(Generic[K]):
         self._group.connect_failed(node, outcome)
         return outcome
 
-    # -- requests and replies
-
     def send(self, node: K, requests: Sequence[Any]) -> HoldfastError | None:
         """Send requests to a server without waiting for their replies."""
         # Returns None, `NOT_CONNECTED` if there is no connection, or the exception if the connection was lost.
@@ -248,7 +254,9 @@ class NodeConnections(Generic[K]):
         return None
 
     def receive(self, wait_s: float, only: K | None = None) -> list[tuple[K, int, Any]]:
-        """Wait for replies. Return each with its server and the index of its request."""
+        """Wait up to ``wait_s`` seconds for replies from the Redis servers. Return a list of
+        ``(server, index of the request, reply)``.
+        """
         # Instead of the index, `LOST` says that the connection was lost, and `PROGRESS` that data was transferred but
         # no reply is complete. With `only`, wait for this server alone.
         if self._is_writing:
@@ -293,7 +301,7 @@ class NodeConnections(Generic[K]):
         return any_unsent
 
     def end_round(self) -> None:
-        """Ignore late replies to all earlier requests."""
+        """End the current round of requests to the servers, so that replies which still arrive for it are ignored."""
         self._round += 1
 
     def silent_s(self, node: K) -> float:
@@ -301,7 +309,7 @@ class NodeConnections(Generic[K]):
         connection = self.open.get(node)
         return 0.0 if connection is None else connection.silent_s()
 
-    # -- closing
+    # The following methods close connections, either on purpose or after an error.
 
     def _close(self, node: K) -> NodeConnection[K]:
         connection = self.open.pop(node)
@@ -319,7 +327,7 @@ class NodeConnections(Generic[K]):
         return unknown
 
     def is_fresh(self) -> bool:
-        """Close all lost connections."""
+        """Close any connections that were lost while idle. Always returns True, since this object can still be used."""
         self.receive(0.0)
         return True
 

@@ -42,9 +42,12 @@ class ServerIdentity(NamedTuple):
 
 
 class NodeGroup(Generic[K]):
-    """A group of independent Redis servers to which a client connects."""
+    """The base class for a set of independent Redis servers that a client uses together, as a lock
+    quorum or as a key-value store.
+    """
 
-    # Subclasses have the addresses of the nodes. Their methods are called when connections open or fail, in any thread.
+    # Subclasses supply the servers' addresses. They also override the callback methods, which may be called from any
+    # thread when a connection opens or fails.
 
     kind = ""
     """What the nodes form, "quorum" or "store", for error messages."""
@@ -56,7 +59,9 @@ class NodeGroup(Generic[K]):
     """A number for each node. Once it rises, connections that were opened before are closed instead of used."""
 
     def script_suffix(self, identity: ServerIdentity) -> Sequence[bytes]:
-        """Return the arguments that are appended to each script call for this server."""
+        """Return the extra arguments, such as the server's run id, to append to every Lua script call on the Redis
+        server that ``identity`` describes.
+        """
         raise NotImplementedError
 
     def must_run(self, request: Any) -> bool:
@@ -73,10 +78,16 @@ class NodeGroup(Generic[K]):
         """Called when a connection is closed because the server has not replied for a long time."""
 
     def connection_lost(self, node: K, generation: int, error: HoldfastError, unanswered: Sequence[Any]) -> None:
-        """Called when the connection to a server was lost."""
+        """Handle the loss of the connection to the server ``node``.
+
+        ``generation`` is the value that ``generations[node]`` had when the connection was opened, and ``unanswered``
+        lists the requests that got no reply.
+        """
 
     def error_reply(self, node: K, generation: int, text: str) -> None:
-        """Called when a server replies with an error."""
+        """Handle the error reply ``text`` from a Redis server. If it says that the server is no longer a primary, force
+        a reconnect, unless one has happened since the connection of this ``generation`` was opened.
+        """
         if error_code(text) in NO_PRIMARY and self.generations[node] == generation:
             # Connect again, because the node's host name may now lead to another server.
             self.generations[node] = generation + 1

@@ -16,22 +16,29 @@ SYNCED = {b"appendonly": b"yes", b"appendfsync": b"always", b"no-appendfsync-on-
 
 
 def greeting(group: NodeGroup[K]) -> tuple[bytes, int]:
-    """Return the commands to send first on a new connection to a Redis server."""
+    """Return the encoded commands to send first on a new connection to a Redis server, and their number. They read the
+    server's info and persistence settings, and load Lua scripts.
+    """
     loads = [pack("SCRIPT", "LOAD", script.source) for script in group.preloaded]
     return b"".join((pack("INFO"), pack("CONFIG", "GET", "*append*"), *loads)), 2 + len(loads)
 
 
 def identify(replies: list[Any], where: str, kind: str) -> ServerIdentity:
-    """Check that a server can be used, and return its properties."""
-    # `replies` are those to the first commands on the connection. Raises `Unavailable` if the server did not reply in
-    # time, is a replica or still loads its data, and `Misuse` or `Unsupported` if it is not suitable. `kind` says for
-    # what the server is needed, "quorum" or "store".
+    """Check from its replies to INFO and CONFIG GET that the Redis server at the address ``where`` is usable. Return
+    its run id, whether it syncs writes to disk, and whether it was once a replica.
+    """
+    # `replies` are the server's replies to the handshake commands INFO and CONFIG GET. `kind` says what the server is
+    # needed for: "quorum" or "store". Raises `Unavailable` if the server did not reply in time, is a replica or is
+    # still loading its data, and `Misuse` or `Unsupported` if it is not suitable.
     info, config = map(reply_or_error, replies[:2])
     for reply in (info, config):
         if isinstance(reply, (OutcomeUnknown, Unavailable)):
             raise Unavailable(f"the server at {where} did not answer INFO and CONFIG GET: {reply}")
     if isinstance(info, Exception):
-        raise Misuse(f"the server at {where} refuses INFO, which a {kind} needs: {info}; {ACL_HELP} +info")
+        raise Misuse(
+            f"the server at {where} refuses INFO, but holdfast needs that Redis command to use it in a {kind}: "
+            f"{info}; {ACL_HELP} +info"
+        )
     fields = dict(line.split(b":", 1) for line in info.splitlines() if b":" in line)
     version = tuple(int(part) for part in fields[b"redis_version"].split(b".")[:2])
     if version < OLDEST:
@@ -40,12 +47,15 @@ def identify(replies: list[Any], where: str, kind: str) -> ServerIdentity:
     # Valkey calls this field server_mode, and Redis calls it redis_mode.
     mode = (fields.get(b"server_mode") or fields.get(b"redis_mode", b"standalone")).decode()
     if mode != "standalone":
-        raise Unsupported(f"the server at {where} runs in {mode} mode; each node of a {kind} is a server of its own")
+        raise Unsupported(
+            f"the server at {where} runs in {mode} mode; each node of a {kind} must be a standalone server"
+        )
     if fields.get(b"role", b"master") != b"master":
-        raise Unavailable(f"the server at {where} is a replica; each node of a {kind} is a primary of its own")
+        raise Unavailable(f"the server at {where} is a replica; each node of a {kind} must be an independent primary")
     if fields.get(b"loading", b"0") != b"0":
         raise Unavailable(f"the server at {where} has just started and still loads its data")
-    # If the user may not read the settings, assume that the server loses its data in a restart.
+    # If the Redis user may not run CONFIG GET, the persistence settings are unknown. Assume then that the server
+    # loses its data in a restart.
     settings: dict[Any, Any] = (
         {} if isinstance(config, Exception) else dict(zip(config[::2], config[1::2], strict=True))
     )

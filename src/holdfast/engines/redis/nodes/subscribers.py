@@ -42,15 +42,21 @@ class NodeSubscription(Generic[K]):
         raise NotImplementedError
 
     def started(self, node: K) -> None:
-        """Called when a server has confirmed the subscription."""
+        """Handle the confirmation from the Redis server ``node`` that the pub/sub subscription is active.
+        Subclasses must implement this.
+        """
         raise NotImplementedError
 
     def stopped(self, node: K, error: Exception) -> None:
-        """Called when the connection to a server was lost or could not be opened."""
+        """Handle the loss of the pub/sub connection to the Redis server ``node``, or a failure to open it.
+        Subclasses must implement this.
+        """
         raise NotImplementedError
 
     def interrupted(self, node: K, error: Exception, attempts: int) -> None:
-        """Log the error that interrupted a subscription."""
+        """Log the error that interrupted the pub/sub subscription to the server ``node``, and report that it has
+        stopped. If ``attempts`` (to reconnect) is not 0, log only at debug level.
+        """
         level = logging.DEBUG if attempts else logging.INFO
         self.log.log(level, "receiving messages from node %s was interrupted: %s", node, error)
         self.stopped(node, error)
@@ -80,7 +86,7 @@ class _SubscribedConnection(RedisConnection):
 
     def read(self, subscription: NodeSubscription[K], node: K) -> None:
         """Pass each message from the server to a subscription, until the connection is lost."""
-        # Raises OSError or `Unavailable` then.
+        # A lost connection raises OSError, or `Unavailable` if the server does not answer a PING.
         is_pinged = False
         self.sock.settimeout(subscription.ping_s)
         while True:
@@ -145,11 +151,11 @@ class NodeSubscribers(Generic[K]):
         self._closing.set()
         for connection in list(self._connections.values()):
             with contextlib.suppress(OSError):
-                # Use the plain socket's method, because a TLS socket's method would also change what the reading thread
-                # uses.
+                # Call the base class's `shutdown`, because `SSLSocket.shutdown` would also discard the TLS state that
+                # the reading thread is still using.
                 socket.socket.shutdown(connection.sock, socket.SHUT_RDWR)
 
     def abandon(self) -> None:
-        """Drop the connections that a forked child process inherited. The parent process can still use them."""
+        """In a forked child process, drop the connections inherited from the parent. The parent can still use them."""
         for connection in self._connections.values():
             connection.close()

@@ -42,8 +42,12 @@ class ClusterAccess(ABC):
 
 
 def tls_context(ca_file: str | None = None, ca_text: str | None = None, *, verify: bool = True) -> ssl.SSLContext:
-    """Return TLS settings that accept the certificates of all Kubernetes clusters."""
-    # Without a CA, those of this machine are trusted.
+    """Return a TLS context for a Kubernetes API server.
+
+    Certificates need not follow RFC 5280 strictly, because those of many clusters do not. With ``verify=False``
+    they are not checked at all.
+    """
+    # If neither `ca_file` nor `ca_text` is given, the system's default certificate authorities are trusted.
     context = ssl.create_default_context(cafile=ca_file, cadata=ca_text)
     # Since Python 3.13, certificates have to follow RFC 5280 in every detail. Those of many clusters do not, and their
     # users cannot change them. The signature, the dates and the host name are checked as always.
@@ -64,11 +68,14 @@ class PodAccess(ClusterAccess):
 
     @staticmethod
     def is_possible() -> bool:
-        """Return whether this process runs in a pod that has a service account."""
+        """Return whether service-account credentials are available, that is, whether this process runs in a Kubernetes
+        pod that has a service account token.
+        """
         return "KUBERNETES_SERVICE_HOST" in os.environ and (SERVICE_ACCOUNT / "token").exists()
 
     def headers(self) -> Mapping[str, str]:
-        # To read the file takes 20 µs, and the API server some milliseconds. So no expired token is ever sent.
+        # The token file is read for every request, so that an expired token is never sent. That takes 20 µs, which is
+        # little compared with the milliseconds that the API server takes.
         try:
             return {"Authorization": f"Bearer {(SERVICE_ACCOUNT / 'token').read_text().strip()}"}
         except OSError as error:
@@ -87,9 +94,10 @@ def pod_namespace() -> str:
 
 
 class ClientAccess(ClusterAccess):
-    """The API server and the credentials of a client object from the package ``kubernetes``.
+    """The address and credentials for a Kubernetes API server, taken from a client object of
+    the ``kubernetes`` package.
 
-    Only its settings are used, and not its connections.
+    Only that client's settings are used, not its connections.
     """
 
     def __init__(self, client: Any, namespace: str) -> None:

@@ -62,13 +62,17 @@ class ApiServer:
         status, headers, data = self._exchange(method, path, body, accept, until)
         if status == 401:
             self.access.refused()
-            self._pool.discard_idle()  # their certificate may have expired
+            # The idle connections may have been opened with a client certificate that has since expired.
+            self._pool.discard_idle()
             status, headers, data = self._exchange(method, path, body, accept, until)
         elif status == 403:
             # A server that has just started refuses everybody, until it has loaded the roles.
             if self._exchange("GET", "/readyz", None, "", until)[0] in NOT_READY:
                 refusal = self.error(status, parsed(data), None, is_write=False)
-                raise Unavailable(f"the API server is not ready, or does not say so: {refusal}")
+                raise Unavailable(
+                    "the Kubernetes API server refused the request; the API server is not ready, or does not "
+                    f"allow this user to check its readiness: {refusal}"
+                )
             status, headers, data = self._exchange(method, path, body, accept, until)
         content = parsed(data)
         if status in (200, 201, 404, 409):
@@ -79,7 +83,7 @@ class ApiServer:
         self, method: str, path: str, body: Any, accept: str, until: float
     ) -> tuple[int, http.client.HTTPMessage, bytes]:
         """Send a request, and return the status, the headers and the content of the reply."""
-        pool = self._pool  # `close` replaces it
+        pool = self._pool  # Keep a reference, because `close` may replace `self._pool` during the request.
         connection = self._connect(pool, max(0.001, until - monotonic()))
         try:
             return connection.send(method, path, body, accept, max(0.001, until - monotonic()))
@@ -104,9 +108,12 @@ class ApiServer:
         if status == 429:
             return Throttled(text, pause_s)
         if status == 401:
-            # The server may not know a new token yet, and a held lock must not be given up for that.
+            # The API server may not know a newly issued access token yet. Treat this as temporary, so that the client
+            # does not give up its locks because of it.
             return Unavailable(f"{text}: it does not accept the credentials of this client")
-        if status == 403 and " cannot " in text:  # otherwise it is a quota, or the namespace is being deleted
+        if status == 403 and " cannot " in text:
+            # Only a 403 that says "cannot" is a missing permission. Others mean that a quota is exceeded or the
+            # namespace is being deleted.
             return Misuse(f"{text}; holdfast needs a Role with this rule: {RULE}")
         if status < 500:
             return Misuse(text)
@@ -146,14 +153,15 @@ class ApiConnection:
         url, proxy = urlsplit(access.server), urlsplit(access.proxy)
         if url.scheme not in ("https", "http") or proxy.scheme not in ("http", ""):
             raise Misuse(
-                f"{access.proxy or access.server!r}: holdfast reaches API servers by HTTPS and HTTP proxies only"
+                f"cannot use the address {access.proxy or access.server!r}: holdfast reaches Kubernetes API "
+                "servers by HTTPS and HTTP proxies only"
             )
         host, port = url.hostname or "", url.port or (443 if url.scheme == "https" else 80)
         self._prefix = url.path.rstrip("/")
         self._http = http.client.HTTPConnection(proxy.hostname or host, proxy.port or port, timeout=timeout_s)
         if proxy.hostname:
             self._http.set_tunnel(host, port)
-        self._http.auto_open = 0  # it would open a new connection without TLS
+        self._http.auto_open = 0  # an automatic reconnect by http.client would not use TLS
         tls = access.tls() if url.scheme == "https" else None
         try:
             self._http.connect()
@@ -167,7 +175,7 @@ class ApiConnection:
     def _socket(self) -> socket.socket:
         found: socket.socket | None = self._http.sock
         if found is None:
-            raise ConnectionResetError("the connection is closed")
+            raise ConnectionResetError("the connection to the Kubernetes API server is closed")
         return found
 
     def start(self, method: str, path: str, body: Any, accept: str, timeout_s: float) -> http.client.HTTPResponse:
@@ -181,10 +189,10 @@ class ApiConnection:
             self._http.request(method, self._prefix + path, text, headers)
             return self._http.getresponse()
         except http.client.HTTPException as error:
-            raise ConnectionError(f"the reply is no HTTP: {error!r}") from error
+            raise ConnectionError(f"the server's reply is not valid HTTP: {error!r}") from error
 
     def wait_for_data(self, timeout_s: float) -> None:
-        """Set the timeout for reading the reply."""
+        """Prepare the socket for a long wait for the server's reply: set its timeout, and turn on TCP keepalive."""
         self._socket.settimeout(timeout_s)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in (("TCP_KEEPIDLE", 15), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3)):
@@ -205,7 +213,9 @@ class ApiConnection:
         return reply.status, reply.headers, data
 
     def is_fresh(self) -> bool:
-        """Return whether the server has not closed the idle connection."""
+        """Return whether this idle connection can be reused, that is, whether the server has neither
+        closed it nor sent anything.
+        """
         try:
             with selectors.DefaultSelector() as selector:
                 selector.register(self._socket, selectors.EVENT_READ)
@@ -217,8 +227,10 @@ class ApiConnection:
         """Interrupt another thread that reads from this connection."""
         found = self._http.sock
         if found is not None:
-            with contextlib.suppress(OSError):  # the reply may have ended by itself
-                # The method of `ssl.SSLSocket` would take the encryption away from the other thread.
+            # The socket may already be closed, because the reply has ended meanwhile.
+            with contextlib.suppress(OSError):
+                # Call the plain socket's shutdown, because `ssl.SSLSocket.shutdown` would remove the TLS layer while
+                # another thread is still reading through it.
                 socket.socket.shutdown(found, socket.SHUT_RDWR)
 
     def close(self) -> None:

@@ -61,17 +61,21 @@ class KubeconfigAccess(ClusterAccess):
             known = ", ".join(sorted(config["contexts"])) or "none"
             what = f"no context {shown(name)}" if name else "no current context"
             raise Misuse(
-                f"{self._files} has {what}; known: {known} (kubernetes://CONTEXT/NAMESPACE, with a / in a name as %2F)"
+                f"the kubeconfig {self._files} has {what}; known: {known} (choose one with "
+                "kubernetes://CONTEXT/NAMESPACE, and write a / in a name as %2F)"
             )
         chosen: Fields = config["contexts"][name]
         try:
             self._cluster: Fields = config["clusters"][chosen["cluster"]]
             self._user: Fields = config["users"][chosen["user"]] if chosen.get("user") else {}
         except KeyError as error:
-            raise Misuse(f"{self._files}: the context {shown(name)} names {error}, which is not there") from None
+            raise Misuse(
+                f"the context {shown(name)} in the kubeconfig {self._files} refers to a cluster or user named "
+                f"{error}, but the kubeconfig has no such entry"
+            ) from None
         return chosen
 
-    # -- credentials
+    # The following methods provide the credentials for requests to the API server.
 
     def headers(self) -> Mapping[str, str]:
         if self._user.get("username"):
@@ -83,7 +87,9 @@ class KubeconfigAccess(ClusterAccess):
     def refused(self) -> None:
         with self._mutex:
             self._credentials = None
-            self._load()  # another program may have logged in again, and changed the file
+            # Read the kubeconfig files again, because another program may have logged in and
+            # stored new credentials there.
+            self._load()
 
     def _current(self) -> LoginCredentials:
         """Return credentials that have not expired."""
@@ -98,7 +104,10 @@ class KubeconfigAccess(ClusterAccess):
         if "exec" in self._user:
             return _ask_program(self._user["exec"], self._cluster)
         if "auth-provider" in self._user:
-            raise Unsupported(f"{self._files} uses an auth-provider, which kubectl does not know any more either")
+            raise Unsupported(
+                f"the kubeconfig {self._files} uses an auth-provider, which holdfast does not support: log in "
+                "with an exec plugin, a token or a client certificate"
+            )
         certificate = _data(self._user, "client-certificate")
         return LoginCredentials(
             self._user.get("token", ""), certificate and certificate + _data(self._user, "client-key")
@@ -107,7 +116,8 @@ class KubeconfigAccess(ClusterAccess):
     def tls(self) -> ssl.SSLContext:
         context = tls_context(ca_text=_data(self._cluster, "certificate-authority") or None, verify=self.verifies)
         if certificate := self._current().certificate:
-            # Python takes certificates from files only. This one can be read by its owner only, and for a moment.
+            # Python's ssl module loads client certificates only from files. So write a temporary one, which only its
+            # owner can read, and delete it right away.
             with tempfile.TemporaryDirectory() as folder:
                 file = Path(folder) / "client.pem"
                 file.write_text(certificate)
@@ -139,9 +149,9 @@ def _parsed(file: Path) -> dict[str, Any]:
     try:
         content = yaml.safe_load(text)
     except yaml.YAMLError as error:
-        raise Misuse(f"{file} is no kubeconfig: {' '.join(str(error).split())}") from None
+        raise Misuse(f"{file} is not a valid kubeconfig file: {' '.join(str(error).split())}") from None
     if not isinstance(content, dict):
-        raise Misuse(f"{file} is no kubeconfig: it has no contexts")
+        raise Misuse(f"{file} is not a valid kubeconfig file: it has no contexts")
     return cast(dict[str, Any], content)
 
 

@@ -35,7 +35,9 @@ def document_in(lease: dict[str, Any]) -> Document:
 
 
 def label_of(key: str) -> str:
-    """Return the Kubernetes label of a document, which has at most 63 characters."""
+    """Return the Kubernetes label value for the document ``key``: the part after its last dot, cut
+    to the last 63 characters.
+    """
     return key.rpartition(".")[2][-63:]
 
 

@@ -29,16 +29,17 @@ NAMES_ONLY = "application/json;as=Table;v=v1;g=meta.k8s.io"
 
 
 class KubernetesStore(DocumentStore):
-    """The documents in one namespace of a Kubernetes cluster.
+    """A document store that keeps holdfast's data in Lease objects in one namespace of a Kubernetes cluster.
 
     ``target`` is a URL such as ``kubernetes://``, ``kubernetes://CONTEXT/NAMESPACE`` or
     ``kubernetes://?kubeconfig=FILE``, or a client object of the package ``kubernetes``. Without a context or a
-    kubeconfig, a pod uses its service account. ``namespace`` replaces the one of the target.
+    kubeconfig, a pod uses its service account. ``namespace`` overrides the namespace that ``target`` names.
     """
 
     name = "kubernetes"
     is_reentrant = True
-    most_bytes = 256 * 1024 - 1024  # all annotations together may have 256 KiB
+    # Each document is stored in an annotation, and Kubernetes limits an object's annotations to 256 KiB in total.
+    most_bytes = 256 * 1024 - 1024
 
     def __init__(self, target: Any = "kubernetes://", *, namespace: str = "") -> None:
         access = _access(target, namespace) if isinstance(target, str) else ClientAccess(target, namespace)
@@ -63,7 +64,7 @@ class KubernetesStore(DocumentStore):
         return {"version": version} if version else {}
 
     def read(self, key: str, timeout_s: float) -> Document | None:
-        # Without the parameter resourceVersion, the reply is never outdated.
+        # A GET without the parameter resourceVersion makes Kubernetes return the latest state, never a stale one.
         reply = self.api.request("GET", f"{self._path}/{PREFIX}{key}", None, timeout_s)
         return None if reply.status == 404 else document_in(reply.content)
 
@@ -84,7 +85,8 @@ class KubernetesStore(DocumentStore):
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
         listed, at, keys = self._listing
         if not after or listed != prefix or monotonic() - at > LISTING_S:
-            # The API server has a cursor for pages, but none that begins after a name.
+            # Kubernetes cannot start a listing after a given name, so fetch all names, and cache
+            # them for the following pages.
             path = f"{self._path}?labelSelector={quote(KEY, safe='')}&includeObject=None"
             rows = self.api.request("GET", path, None, timeout_s, NAMES_ONLY).content.get("rows") or ()
             names = (str(row["cells"][0]).removeprefix(PREFIX) for row in rows)

@@ -38,11 +38,11 @@ MOST_NAMED = 100
 
 
 class LeaseWatch(DocumentWatch):
-    """Watches Lease objects of a Kubernetes cluster in a thread, and reports their changes.
+    """A watch on the Lease objects of a Kubernetes cluster, which reports their changes from a background thread.
 
-    Only one request is open at a time. The server begins each reply with the present state of the documents. So nothing
-    is missed between two requests, or while the server restarts, and no version has to be remembered that the server
-    may have forgotten (410 Gone).
+    Only one watch request is open at a time, and the server begins each reply with the current state of the objects. So
+    nothing is missed between two requests or while the server restarts, and there is no need to resume from a resource
+    version that the server may have discarded (410 Gone).
     """
 
     def __init__(self, api: ApiServer, path: str, report: Callable[[str, Document | None], None]) -> None:
@@ -80,12 +80,12 @@ class LeaseWatch(DocumentWatch):
             self._interrupt()
 
     def _interrupt(self) -> None:
-        """Interrupt the current request, so that the thread sends a new one."""
+        """Abort the open watch request to Kubernetes, so that the watching thread sends a new one."""
         self._wake.put(None)
         if self._connection is not None:
             self._connection.interrupt()
 
-    # -- the thread
+    # The following methods run in the background thread that watches the API server.
 
     def _run(self) -> None:
         failures = 0
@@ -96,14 +96,19 @@ class LeaseWatch(DocumentWatch):
                     self._stream()
                     failures = 0
             except (HoldfastError, OSError, http.client.HTTPException) as error:
-                if self._wake.is_empty():  # otherwise this thread was interrupted, to begin anew
+                if self._wake.is_empty():
+                    # Count this as a failure only if `_wake` is empty. Otherwise another thread interrupted the watch
+                    # request on purpose, to restart or close it.
                     failures += 1
                     pause_s = min(LONGEST_PAUSE_S, 0.05 * 2**failures) * (0.5 + random.random())
                     if isinstance(error, Throttled):
                         pause_s = max(pause_s, error.pause_s)
                     log.log(30 if isinstance(error, Misuse) else 10, "changes of locks are not reported: %s", error)
             except Exception:
-                log.exception("changes of locks are not reported")
+                log.exception(
+                    "the watch on Kubernetes Lease objects failed, so changes of locks are not reported until it "
+                    "is restarted"
+                )
                 pause_s = LONGEST_PAUSE_S
             with contextlib.suppress(queue.Empty):
                 self._wake.get(pause_s)
@@ -119,7 +124,7 @@ class LeaseWatch(DocumentWatch):
             return not self._followed
 
     def _stream(self) -> None:
-        """Send one watch request, and report all changes in its reply."""
+        """Send one watch request to the Kubernetes API server, and report each change that it streams back."""
         connection = self._api.open_stream(CONNECT_S)
         try:
             with self._mutex:
@@ -149,7 +154,9 @@ class LeaseWatch(DocumentWatch):
             self._api.close_stream(connection)
 
     def _handle(self, line: bytes) -> None:
-        """Parse one line of the reply, and report the change in it."""
+        """Parse one JSON line of the Kubernetes watch stream, and report the Lease object that was
+        added, modified or deleted.
+        """
         event = json.loads(line)
         kind, content = event["type"], event["object"]
         if kind == "ERROR":
