@@ -75,12 +75,14 @@ class StoreAdmin:
         partitions: int = PARTITIONS,
         adopt: bool = False,
     ) -> StoreAdmin:
-        """Create a store on these servers, and store the list of the servers in the engine of ``client``.
+        """Create a key-value store on the servers ``nodes``, and save its list of servers in the engine of ``client``.
 
         All servers must answer, and none may belong to another store. If the creation fails, you can try again, with
-        the same servers or with others. With ``adopt``, take over the servers of an existing store with their data,
-        because its list was lost, or is to be in another engine, or has been in the code of programs. The names and all
-        numbers must be the same as before.
+        the same servers or with others.
+
+        With ``adopt``, take over the servers of an existing store together with their data. Use this if its list of
+        servers was lost, is to move to another engine, or has so far been hard-coded in programs. The names and all
+        numbers (such as ``replicas`` and ``partitions``) must be the same as before.
         """
         map = StoreMap(name, secrets.token_hex(8), servers_of(nodes), replicas, write, read, partitions)
         admin = cls(client, name)
@@ -94,24 +96,31 @@ class StoreAdmin:
                 drive(cell.write(replace(map, store=cell.store or map.store, epoch=BEGUN)))
             elif replace(cell.map, store=map.store) != map:
                 raise Misuse(
-                    f"there is another store {name!r} here already; to change its nodes: holdfast store apply, and for "
-                    "their URLs: holdfast store set-url"
+                    f"there is another store {name!r} here already, with different nodes or settings; to "
+                    "change its nodes, use holdfast store apply, and to change their URLs, use holdfast "
+                    "store set-url"
                 )
             with admin._connect(cell.map) as access:
                 maintainer = StoreMaintainer(access)
                 drive(maintainer.round())
                 for node, why in maintainer.diagnosis.unusable.items():
-                    raise Misuse(f"node {node} {why}")
+                    raise Misuse(f"cannot create the store: node {node} {why}")
                 if silent := sorted(cell.map.nodes.keys() - maintainer.diagnosis.markers.keys()):
-                    raise Unavailable(f"{', '.join(silent)} did not answer; create the store again once all nodes do")
+                    raise Unavailable(
+                        f"these nodes did not answer: {', '.join(silent)}; create the store again once all its "
+                        "nodes are reachable"
+                    )
                 for node, reply in maintainer.replies.items():
                     if new and map.strict and (why := eviction_trouble(reply, strict=True)):
-                        raise Misuse(f"node {node} {why}")
+                        raise Misuse(f"cannot create the store: node {node} {why}")
                 if new:
                     drive(accept_loss(access, NEW))
                     drive(maintainer.probe())
                 if maintainer.diagnosis.needs:
-                    raise Misuse(f"the store {name!r} exists already, and some of its nodes lost their data: repair it")
+                    raise Misuse(
+                        f"the store {name!r} exists already, and some of its nodes lost their data: repair it "
+                        "with holdfast store repair"
+                    )
             if new:
                 drive(cell.write(replace(cell.map, epoch=BEGUN + 1)))
         return admin
@@ -124,7 +133,7 @@ class StoreAdmin:
             return self._map
         return drive(map_cell.load(self._client.session, self._name))
 
-    # -- changes of nodes
+    # The following methods plan and carry out changes to the store's list of nodes.
 
     @hide_variables
     def plan(
@@ -168,20 +177,24 @@ class StoreAdmin:
             mover = DataMover(access, cell, wall=wall, effort=effort, on_progress=told)
             if planned is not None:
                 if planned.before != cell.map:
-                    raise Misuse("the nodes were changed since this was planned: plan it again")
+                    raise Misuse(
+                        "this plan to change the store's nodes is out of date, because the list of nodes has "
+                        "changed since it was made: plan it again"
+                    )
                 drive(mover.begin(planned.after))
             drive(mover.carry_out())
             return cell.map
 
     @hide_variables
     def set_urls(self, urls: Mapping[str, str]) -> StoreMap:
-        """Change the URLs of servers in the store's list, for example after a move to another address.
+        """Change the URLs of some of the store's servers. ``urls`` maps node names to their new URLs.
 
-        Use this if a server got another address, another name in DNS, or another password. The nodes keep their data,
-        and clients follow the change. The servers must answer at their new URLs.
+        Use this if a server got a new address, DNS name or password. The nodes keep their data, and clients follow the
+        change. The servers must answer at their new URLs.
 
-        Clients of a store that is a list in code do not learn of this: give them the ``nodes`` of the returned map.
-        Raise `Unavailable` if a server does not answer, and `Misuse` if it does not have the data of its node.
+        Clients whose list of servers is hard-coded do not learn of the change: give them the ``nodes`` of
+        the returned `StoreMap`. Raise `Unavailable` if a server does not answer, and `Misuse` if it does not
+        have the data of its node.
         """
         if self._client is None:
             present = self.map
@@ -203,16 +216,17 @@ class StoreAdmin:
             store(changed)
             drive(adopt_servers(access, changed, checked))
 
-    # -- status and repair
+    # The following methods report the status of the store's servers, and repair their data.
 
     def wait(
         self, timeout_s: float | None = None, *, told: Callable[[Mapping[str, str]], object] | None = None
     ) -> bool:
-        """Wait until any single server of the store may be stopped. Return False if ``timeout_s`` seconds pass before.
+        """Wait until it is safe to stop any one server of the store, as in a rolling restart. Return False if that
+        takes more than ``timeout_s`` seconds.
 
         Call this between the restarts of two servers. It waits until all servers answer and have all their data, and
-        copies data to servers that lack some. ``told`` is called with the servers that are not ready, and the reason
-        for each, whenever these change.
+        copies missing data to them. ``told`` is a progress callback: it gets a mapping from each server that is not
+        ready to the reason, whenever that changes.
         """
 
         def kinds(unready: Mapping[str, str]) -> dict[str, str]:
@@ -250,10 +264,10 @@ class StoreAdmin:
         return status_of(maintainer, map, self._progress() if map.moving else None)
 
     def repair(self, *, accept_lost: bool = False) -> int:
-        """Copy data to the servers of the store that lack some.
+        """Compare the replicas on the store's servers, and copy missing data to the servers that lack it.
 
-        Return how many partitions of the keys differed. With ``accept_lost``, a server whose data no other one has goes
-        on without them. Acknowledged writes may be lost then.
+        Return the number of key partitions whose replicas differed. With ``accept_lost``, a server whose lost data
+        cannot be recovered from any other server returns to service without it. Acknowledged writes may then be lost.
         """
         map = self.map
         with self._connect(map) as access:
@@ -265,13 +279,12 @@ class StoreAdmin:
                 drive(maintainer.probe())
             return drive(maintainer.repair())
 
-    # -- shared steps
-
     @contextmanager
     def _open_cell(self) -> Generator[MapCell]:
         if self._client is None:
             raise Misuse(
-                "this store is a list in code, whose nodes cannot change; holdfast store create makes one that can"
+                "this store's nodes cannot change, because the program passes them as a fixed list of URLs; "
+                "to add or remove nodes later, create the store with holdfast store create"
             )
         cell = drive(MapCell.open(self._client.session, self._name))
         try:
@@ -282,7 +295,8 @@ class StoreAdmin:
     @contextmanager
     def _connect(self, map: StoreMap, *, checks: bool = True) -> Generator[RunningStore]:
         """Connect to the servers of a store, and disconnect at the end of the ``with`` block."""
-        # Unless `checks` is False, first check the nodes, and carry out urgent maintenance.
+        # Unless `checks` is False, the state of each server is checked, and urgent maintenance is
+        # done, before the block starts.
         access = RunningStore(map, _OPTIONS, None, founds=False, checks=checks)
         try:
             yield access

@@ -23,28 +23,40 @@ from .running import RunningStore
 
 
 async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
-    """Return ``map`` with the ID and the epoch that its nodes know."""
-    # Raise `Misuse` if the nodes belong to several stores, or keep other keys than they should by this map, and
-    # `Unavailable` if too few of them answer.
+    """Prepare to take over an existing store: return a copy of ``map`` (its list of nodes) with the store ID and the
+    epoch (version of the list) that are recorded on the nodes.
+    """
+    # Raises `Misuse` if the nodes belong to different stores, or if a node holds keys that it should not have according
+    # to `map`. Raises `Unavailable` if too few nodes answer.
     replies, silent = await access.execute(probe_all(map, settings=False))
     if len(silent) >= map.write:
         raise Unavailable("; ".join(str(error) for error in silent.values()))
     markers = {name: unpack(reply.marker) for name, reply in replies.items() if reply.marker}
     stores = Counter(marker.store for marker in markers.values())
     if not stores:
-        raise Misuse(f"no node has data of a store {map.name!r}: create it without adopting")
+        raise Misuse(
+            "there is nothing to adopt, because none of the given nodes has data of an existing store "
+            f"{map.name!r}: to create a new store, leave out --adopt"
+        )
     if len(stores) > 1:
-        raise Misuse(f"these nodes belong to {len(stores)} different stores: {', '.join(sorted(stores))}")
+        raise Misuse(
+            f"the given nodes must all belong to one store, but they belong to {len(stores)} different stores: "
+            f"{', '.join(sorted(stores))}"
+        )
     epoch = max(marker.epoch for marker in markers.values())
     found = replace(map, store=next(iter(stores)), epoch=epoch, in_cell=True)
     if replace(found, in_cell=False).is_static and found.store != _static_id(map):
         raise Misuse(
-            "the programs that have this list of nodes in their code give another name, weight, zone or number; the "
-            "numbers of ShardedStore.cache are --replicas 2 --write 1 --read 1"
+            "this store was created by programs that list these nodes in their code, but with another name, "
+            "weight, zone or number (of replicas, of partitions, or in a quorum): give the same settings as "
+            "those programs (for ShardedStore.cache, the defaults are --replicas 2 --write 1 --read 1)"
         )
     for name, marker in markers.items():
         if not marker.belongs_to(name):
-            raise Misuse(f"the node {name} had another name in this store: give each node the name that it had")
+            raise Misuse(
+                f"the node {name} had another name when this store was last used: give each node the name that it "
+                "had then"
+            )
     for name in markers:
         await _check_records(access, found, name)
     return found
@@ -65,9 +77,13 @@ async def _check_records(access: RunningStore, map: StoreMap, name: str) -> None
     page: ScanReply = await access.execute(send(name, ScanRecords(0, PAGE)))
     for key, _ in page.records:
         if key.partition != map.partition(key.key):
-            raise Misuse("the store had another number of partitions: give the one with which it was created")
+            raise Misuse(
+                "the existing data on these nodes was written with another number of partitions: specify the "
+                "number of partitions with which the store was created"
+            )
         if not any(name in names for names in map.sets(key.partition)):
             raise Misuse(
-                f"the node {name} has keys that would belong to other nodes: give the same nodes, weights, zones and "
-                "numbers as before"
+                f"the given settings do not match the store's existing data: the node {name} has keys that "
+                "would belong to other nodes; specify the same nodes, weights, zones and number of replicas "
+                "as the store had before"
             )

@@ -27,26 +27,27 @@ class ShardedStore(AsyncStoreBase):
     """A key-value store on many independent servers, which keeps each value on several servers.
 
     Any number of tasks may use a store at a time. Each event loop gets its own connections. Keys are text or bytes,
-    values are bytes. The store connects at its first use, so it may be made before a fork. Close it with `aclose`, or
-    use it by ``async with``.
+    values are bytes. The store connects when it is first used, so it may be created before a fork. Close it with
+    `aclose`, or use it in an ``async with`` block.
 
-    ``nodes`` says which servers keep the values: a list of URLs of Redis or Valkey servers, or of files as
-    ``sqlite:///…``; a dict of such URLs, or of `Server` objects, by name; or a client made by `aio.connect`. In
-    the last case the list of nodes is read from the client's engine, where ``holdfast store create`` has put it, and
-    follows its changes. The other lists never change.
+    ``nodes`` says which servers keep the values. For a fixed set of servers, pass a list of URLs (of Redis or Valkey
+    servers, or of files as ``sqlite:///…``), or a dict that maps names to such URLs or to `Server` objects. For a set
+    that can change, pass a client from `aio.connect`. The store then reads the list of nodes that
+    ``holdfast store create`` saved on that client's engine, and follows changes to it.
 
-    - ``replicas``: on how many nodes each key is kept (3 by default).
-    - ``write``, ``read``: how many of these nodes a write waits for, and how many a read asks (2 each). No read returns
-      an old value if ``read + write > replicas``.
-    - ``within_s``: how many seconds an operation may take in all (2 by default).
-    - ``try_s``: how many of these seconds it waits for one node at most.
-    - ``spread``: read from the quickest nodes of a key instead of its first ones, for keys that are read very often.
-    - ``max_ejected``: the largest share of nodes that are avoided at a time because they do not answer (0.5).
-    - ``keep``: let this process take part in the repair of nodes that missed writes (True).
-    - ``local``: how many values that were read are cached in this process (0). A cached value is dropped when Redis
-      reports a write to it, which is a moment after that write, and after ``local_s`` seconds at the latest (10).
-    - ``fail_fast``: once an operation has waited in vain for nodes, let others that need them raise `Unavailable` at
-      once, until the nodes answer again (False).
+    - ``replicas``: the number of nodes that keep each key (default 3).
+    - ``write``, ``read``: how many of these nodes a write waits for, and how many a read asks (default 2 each). No read
+      returns an old value if ``read + write > replicas``.
+    - ``within_s``: the timeout for a whole operation, in seconds (default 2).
+    - ``try_s``: how many seconds an operation waits for any one node at most.
+    - ``spread``: read a key from the fastest of its nodes instead of always the first ones. This is for keys that are
+      read very often.
+    - ``max_ejected``: the largest fraction of nodes that may be avoided at a time for not answering (default 0.5).
+    - ``keep``: let this process help to repair nodes that missed writes (default True).
+    - ``local``: how many values to cache in this process after reading them (default 0). A cached value is dropped when
+      Redis reports a write to it, a moment after that write, or at the latest after ``local_s`` seconds (default 10).
+    - ``fail_fast``: once an operation has timed out on some nodes, other operations that need them raise `Unavailable`
+      at once, until the nodes answer again (default False).
 
     Raises `Misuse` for a bad argument. All operations raise `Unavailable` if too few nodes answered and nothing was
     written, and `OutcomeUnknown` if something may have been written.
@@ -81,7 +82,8 @@ class ShardedStore(AsyncStoreBase):
             fail_fast=fail_fast,
         )
         if isinstance(nodes, Client):
-            map_cell.turnstile_of(nodes.capabilities, name)  # raises `Misuse` for a bad name or engine
+            # This call only validates: it raises an error if the store's name is invalid or the engine is unsuitable.
+            map_cell.turnstile_of(nodes.capabilities, name)
             super().__init__(name, None, nodes, options)
         else:
             map = StoreMap.static(nodes, name=name, replicas=replicas, write=write, read=read)
@@ -102,7 +104,7 @@ class ShardedStore(AsyncStoreBase):
         return cls(servers, name=name, replicas=min(2, max(1, len(servers))), write=1, read=1, **options)
 
     async def map(self) -> StoreMap:
-        """The list of the store's servers, which also says which of them keep a key."""
+        """The store's current `StoreMap`, which lists its servers and says which of them keep each key."""
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
         return running.map
 
@@ -172,11 +174,11 @@ class ShardedStore(AsyncStoreBase):
         return await running.run_alone(running.operations.update, key, change, ttl_s)
 
     async def incr(self, key: Key, by: int = 1, *, ttl_s: float | None = None) -> int:
-        """Add ``by`` to the number in ``key`` in one atomic step, and return the sum.
+        """Atomically add ``by`` to the integer stored under ``key``, and return the new value.
 
-        A missing number counts as 0, and expires ``ttl_s`` seconds after this call; by default it never does. A number
-        that exists expires when it would. It is stored as text, such as ``b"17"``. In a cache, the step is atomic
-        except for a few seconds after a server has failed or come back.
+        A missing key counts as 0, and then expires ``ttl_s`` seconds after this call (by default, never). An existing
+        key keeps its expiry time. The number is stored as text, such as ``b"17"``. In a store made by
+        `ShardedStore.cache`, the increment is atomic except for a few seconds after a server has failed or come back.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
         return await running.run_alone(running.operations.incr, key, by, ttl_s)
@@ -188,9 +190,9 @@ class ShardedStore(AsyncStoreBase):
     def scan(self, prefix: Key = b"") -> AsyncIterator[bytes]:
         """Return an iterator over the keys that begin with ``prefix``, in no particular order.
 
-        The keys are read page by page, so the store can be used meanwhile, and only keys on which the servers
-        differ are kept in memory. Keys that are written or deleted meanwhile may be missing or not. If a server fails
-        meanwhile, some keys may come twice.
+        The keys are read page by page, so the store can be used during the scan. Only keys whose replicas disagree are
+        kept in memory. A key that is written or deleted during the scan may or may not be returned. If a server fails
+        during the scan, some keys may be returned twice.
         """
         return self._scan(prefix_of(prefix))
 
@@ -231,13 +233,17 @@ class ShardedStore(AsyncStoreBase):
     async def restore(
         self, items: bulk.AsyncItems, *, replace: bool = False, revive: bool = True, dry_run: bool = False
     ) -> Restored:
-        """Write values that `export` returned into the store. Return how many were written.
+        """Write exported values back into the store. Return how many were written.
 
-        ``items`` is what `export` returns, or any iterable of `StoredItem`. Keys that have a value keep it, even if it
-        is written at the same moment, unless ``replace`` is set. The values expire when the exported ones would.
-        Without ``revive``, keys that were deleted within the last hour stay deleted. With ``dry_run`` nothing is
-        written. If this is interrupted, it can be done again: a value that an earlier call wrote, and no one else
-        since, is replaced.
+        ``items`` is the result of `export`, or any iterable of `StoredItem`. The values keep
+        their exported expiry times.
+
+        Unless ``replace`` is set, a key that already has a value keeps it, even if that value is written during
+        the restore. With ``revive=False``, keys that were deleted within the last hour stay deleted. With
+        ``dry_run``, nothing is written.
+
+        An interrupted restore can be run again. It then replaces values that an earlier restore wrote, unless someone
+        else has written them since.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
         return await bulk.async_restore(running, items, CopyRules(replace, revive, dry_run))
@@ -259,10 +265,10 @@ class ShardedStore(AsyncStoreBase):
     async def cas(
         self, key: Key, value: bytes, *, version: Version | None, ttl_s: float | KeepTtl | None = "keep"
     ) -> Entry | None:
-        """Write the value of ``key`` only if nobody has changed it since ``version`` (compare and set).
+        """Compare and set: write ``value`` to ``key`` only if the key still has the given ``version``.
 
-        ``version`` is that of an `Entry`; None stands for a key without a value. Return None, and write nothing, if
-        another write came first. By default the new value expires when the present one would.
+        Take ``version`` from an `Entry` that you read earlier, or pass None to require that the key has no value. If
+        another write came first, write nothing and return None. By default, the key keeps its current expiry time.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
         return await running.run(running.operations.cas, key, value, version, ttl_s)

@@ -20,8 +20,8 @@ from .state import StoreOptions
 class AsyncStoreBase(pickling.OneInProcess):
     """The part of the asyncio `ShardedStore` that opens and closes its connections."""
 
-    # Each event loop has connections of its own. `map` lists the store's nodes. If it is None, the list is read through
-    # `client`.
+    # Each event loop gets its own connections. `map` is the list of the store's nodes; if it is None, the list is
+    # fetched from the server that `client` is connected to.
 
     def __init__(self, name: str, map: StoreMap | None, client: Client | None, options: StoreOptions) -> None:
         self._name, self._map, self._client, self._options = name, map, client, options
@@ -54,8 +54,8 @@ class AsyncStoreBase(pickling.OneInProcess):
             return self._running[loop]
 
     async def _close(self) -> None:
-        """Close the store's connections of all event loops."""
-        # Wait only until those of the running event loop are closed. Other loops close theirs soon after.
+        """Close this store's connections in every event loop that has used it."""
+        # Only the connections of the running event loop are awaited. Other event loops close theirs shortly afterwards.
         self._closed = True
         running = self._running.pop(asyncio.get_running_loop(), None)
         others, self._running = self._running, {}

@@ -31,7 +31,8 @@ log = get_logger("holdfast.store")
 class AsyncRunningStore(StoreClientState):
     """The connections and background tasks that an asyncio store has in one event loop."""
 
-    # They hold no reference to the user's store object, so that it can be garbage-collected.
+    # This object and its tasks hold no reference to the user's store object, so that the
+    # latter can be garbage-collected.
 
     def __init__(self, map: StoreMap, options: StoreOptions, client: Client | None) -> None:
         super().__init__(map, options, asynchronous=True)
@@ -45,9 +46,9 @@ class AsyncRunningStore(StoreClientState):
         self._subscriber: AsyncInvalidationSubscriber | None = None
 
     async def begin(self) -> None:
-        """Check all servers of the store, and start the background tasks.
+        """Probe the state of all servers of the key-value store, and start this client's background tasks.
 
-        Raise `Misuse` if the servers cannot become a store.
+        Raise `Misuse` if the servers cannot be used together as a store.
         """
         try:
             await self._maintainer.begin()
@@ -71,7 +72,7 @@ class AsyncRunningStore(StoreClientState):
             self._subscriber = self._subscriber or AsyncInvalidationSubscriber(self.servers, self.cache)
             self._subscriber.start()
 
-    # -- operations of the user
+    # The following methods run the operations that the application calls, such as `get` and `set`.
 
     async def run(self, operation: Callable[..., Operation[T]], *args: Any) -> T:
         """Run an operation of the store, such as a read, and return its result."""
@@ -81,15 +82,18 @@ class AsyncRunningStore(StoreClientState):
         return await self.link.run(operation(until, *args), until)
 
     async def run_alone(self, operation: Callable[..., Operation[T]], key: Key, *args: Any) -> T:
-        """Run an operation that changes a value, after other tasks have finished their changes of the same key."""
-        # The tasks of this event loop take turns at a key, so that they do not have to repeat their changes.
+        """Run ``operation``, a read-modify-write of ``key``, once the other tasks of this event loop have finished
+        their updates of the same key.
+        """
+        # Concurrent updates of the same key would conflict and have to be retried, so the tasks of
+        # this event loop take turns.
         if self.time.is_doubtful:
             await self.ask_time(self.execute)
         until = monotonic() + self.options.within_s
         async with self._updates.enter(key, self.options.within_s / 2):
             return await self.link.run(operation(until, key, *args), until)
 
-    # -- what maintainer and mover need (`StoreAccess`)
+    # The following methods implement `StoreAccess`, the interface used by background repair and by data migration.
 
     async def execute(self, operation: Operation[T]) -> T:
         """Run a maintenance operation on the store's servers, and return its result."""
@@ -109,7 +113,9 @@ class AsyncRunningStore(StoreClientState):
         self._subscribe()
 
     async def _newer_map(self, epoch: int) -> StoreMap:
-        """Return the latest list of the store's servers."""
+        """Return the list of the store's servers, after trying to reload it if this client's
+        version is older than ``epoch``.
+        """
         # `epoch` is the version of the list that some node knows. If it is newer than this client's list, the list is
         # loaded again.
         if self.map.epoch < epoch:
@@ -119,13 +125,17 @@ class AsyncRunningStore(StoreClientState):
                 log.info("store %s: the new list of its nodes cannot be loaded now: %s", self.map.name, error)
         return self.map
 
-    # -- background tasks
+    # The next two methods run as background tasks for as long as the store is open.
 
     async def _maintain(self) -> None:
         try:
             await self._maintainer.run()
         except Exception:
-            log.exception("store %s: this client no longer maintains its nodes, because of an error", self.map.name)
+            log.exception(
+                "store %s: this client has stopped the background checks and repairs of the store's nodes, "
+                "because of an error",
+                self.map.name,
+            )
 
     async def _follow_map(self, client: Client) -> None:
         watch = map_cell.watch(client.session, self.map.name)
@@ -133,12 +143,14 @@ class AsyncRunningStore(StoreClientState):
             while found := await watch.next_change():
                 self.use_map(found[0])
         except HoldfastError as error:
-            log.warning("store %s: this client no longer learns when its nodes are changed: %s", self.map.name, error)
+            log.warning(
+                "store %s: this client no longer learns of changes to the store's list of nodes: %s",
+                self.map.name,
+                error,
+            )
         finally:
             with contextlib.suppress(HoldfastError):
                 await watch.stop()
-
-    # -- the end
 
     async def close(self) -> None:
         """End the background tasks, and close all connections."""

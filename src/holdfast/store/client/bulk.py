@@ -45,10 +45,12 @@ AsyncItems = Iterable[StoredItem] | AsyncIterable[StoredItem]
 
 
 class Restored(NamedTuple):
-    """How many values were written into a store, and how many were not."""
+    """The result of restoring exported values into a store: how many were written, and how many
+    were skipped for each reason.
+    """
 
-    # `same` were there already, and `kept` were not written, because the store has other values for their keys.
-    # `expired` had expired before.
+    # `same` counts the values that the store already had. `kept` counts those that were skipped because the store has a
+    # different value for the key. `expired` counts those that had already expired.
 
     written: int = 0
     same: int = 0
@@ -57,12 +59,12 @@ class Restored(NamedTuple):
 
 
 def added(one: Restored, other: Restored) -> Restored:
-    """Return the sums of the numbers of two results."""
+    """Add up two `Restored` results (counts of written and skipped values), field by field."""
     return Restored(*map(sum, zip(one, other, strict=True)))
 
 
 class BulkAccess(ScanContext, Protocol):
-    """The methods of a store's client that exports and imports use."""
+    """The interface that bulk operations, such as export and import, need from a client of the key-value store."""
 
     registers: RegisterProtocol
     time: NodeTime
@@ -134,7 +136,9 @@ async def delete_all(store: BulkAccess) -> None:
 
 
 class Export:
-    """An export of all values whose keys begin with a prefix."""
+    """An export in progress, which reads all keys that begin with ``prefix`` and their
+    values from a store, in batches.
+    """
 
     def __init__(self, store: BulkAccess, prefix: bytes) -> None:
         self._store, self._scan = store, KeyScan(store, prefix)
@@ -147,7 +151,7 @@ class Export:
         return self._scan.done and not self._keys
 
     async def next_items(self) -> list[StoredItem]:
-        """Return the next exported values."""
+        """Read the next batch of keys and values from the store for this export. A batch may be empty."""
         store = self._store
         if not self._keys:
             self._keys = [key for _, key in (await next_page(store, self._scan)).keys]
@@ -165,9 +169,11 @@ class Export:
 
 
 async def restore(store: BulkAccess, items: Items, rules: CopyRules) -> Restored:
-    """Write exported values into the store."""
+    """Write previously exported keys and values into the store, in batches, and return how many were written and
+    skipped. ``rules`` says which existing values may be overwritten.
+    """
     if not isinstance(items, Iterable):  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise Misuse(f"restore takes the items of export(), not {shown(items)}")
+        raise Misuse(f"restore() takes the items of export(), as an iterable, not {shown(items)}")
     writer = _BatchWriter(store, rules)
     for item in items:
         await writer.add(item)
@@ -194,7 +200,9 @@ class _BatchWriter:
         self._total = Restored()
 
     async def add(self, given: object) -> None:
-        """Add an item, and write the batch if it is full. Raise `Misuse` if it is not an item of an export."""
+        """Add an exported key and value to the current batch, and write the batch to the store if it is full. Raise
+        `Misuse` if ``given`` is not a valid exported item.
+        """
         item = _checked(given)
         self._batch[item.key] = item
         self._size += len(item.key) + len(item.value)
@@ -202,7 +210,9 @@ class _BatchWriter:
             await self.flush()
 
     async def flush(self) -> Restored:
-        """Write the batch, and return what became of all items so far."""
+        """Write the collected values to the store. Return the running totals of the import, such as how many values
+        were written or had expired.
+        """
         items, self._batch, self._size = self._batch.values(), {}, 0
         now_ms, node_ms = self._store.now_ms(), self._store.time.node_ms
         live = [
@@ -236,9 +246,11 @@ async def _copy_in(store: BulkAccess, copies: Sequence[tuple[bytes, bytes | None
 async def delete_copies(
     store: BulkAccess, prefix: bytes, gone: Callable[[Sequence[bytes]], Sequence[bytes]], *, dry: bool
 ) -> int:
-    """Delete values of the store that were copied from another server and do not exist there any more."""
-    # `gone` gets some keys, and returns those that are gone. Values that clients have written stay. With `dry`,
-    # the values are only counted.
+    """Delete the keys that were imported from a Redis server and no longer exist there, and
+    return how many were deleted.
+    """
+    # `gone` takes a batch of keys, and returns those that the source Redis server no longer has. Values that the
+    # store's own clients have written are kept. With `dry`, keys are counted but not deleted.
     scan, count = KeyScan(store, prefix, copied=True), 0
     while not scan.done:
         page = await next_page(store, scan)
@@ -249,11 +261,13 @@ async def delete_copies(
 
 def _checked(given: object) -> StoredItem:
     if not _is_tuple(given) or not 2 <= len(given) <= 3:
-        raise Misuse(f"restore takes the items of export(), which are (key, value, expires_at), not {shown(given)}")
+        raise Misuse(
+            f"restore() takes the items of export(), which are (key, value, expires_at) tuples, not {shown(given)}"
+        )
     expires_at: Any = given[2] if len(given) == 3 else None
     is_time = isinstance(expires_at, int | float) and not isinstance(expires_at, bool) and abs(expires_at) < 2**63
     if expires_at is not None and not is_time:
-        raise Misuse(f"expires_at is a Unix time in seconds, or None for ever, not {shown(expires_at)}")
+        raise Misuse(f"expires_at must be a Unix time in seconds, or None for no expiry, not {shown(expires_at)}")
     return StoredItem(validation.key_of(given[0]), validation.value_of(given[1]), expires_at)
 
 

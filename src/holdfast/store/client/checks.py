@@ -12,7 +12,9 @@ EVICTION, NODES, PERSISTENCE = "store eviction", "store nodes", "store persisten
 
 
 def judge(status: StoreStatus) -> list[Finding]:
-    """Return which settings of a store's servers are dangerous for its data."""
+    """Return the findings of ``holdfast doctor --store``: the settings and states of the store's servers
+    that put its data at risk.
+    """
     found = [*_eviction(status), *_nodes(status), *_persistence(status)]
     return [replace(finding, what=f"{finding.what} (store {status.map.name})") for finding in found]
 

@@ -32,7 +32,9 @@ def to_lines(items: Iterable[StoredItem]) -> Iterator[str]:
 
 
 def from_lines(lines: Iterable[bytes]) -> Iterator[StoredItem]:
-    """Parse the lines of an exported file. Raise `Misuse` if it has a mistake, or if its end is missing."""
+    """Parse the lines of a file written by ``holdfast store export``, and yield its keys and values. Raise `Misuse` if
+    the file is malformed or truncated.
+    """
     count = 0
     total: int | None = None
     for number, line in enumerate(lines, 1):
@@ -52,20 +54,23 @@ def from_lines(lines: Iterable[bytes]) -> Iterator[StoredItem]:
             raise
         except (ValueError, TypeError, LookupError, AttributeError):
             raise Misuse(
-                f"line {number} is not of an export of `holdfast store export`: {shown(line)}; a line is "
-                '{"key": "user:7", "value": "Ada"}, with "expires_at" as a Unix time if the value expires'
+                f"line {number} is not in the format that `holdfast store export` writes: {shown(line)}; a "
+                f'line must look like {{"key": "user:7", "value": "Ada"}}, with "expires_at" as a '
+                "Unix time if the value expires"
             ) from None
         yield item
         count += 1
     if total != count:
         raise Misuse(
-            f"the export was cut off, or changed: it has {count} keys, and its last line "
-            f"{'is missing' if total is None else f'says {total}'}; all of these {count} were read"
+            f"the export was cut off, or changed: it has {count} keys, but its last line, which states the "
+            f"number of keys, {'is missing' if total is None else f'says {total}'}; all {count} keys were read"
         )
 
 
 def as_text(name: str, data: bytes) -> dict[str, str]:
-    """Convert bytes to a field of a JSON object, in base64 if they are not text."""
+    """Return a dict for JSON output that maps ``name`` to ``data`` as text. If ``data`` is not valid UTF-8, it is
+    base64-encoded, and "64" is appended to the name.
+    """
     try:
         return {name: data.decode()}
     except UnicodeDecodeError:

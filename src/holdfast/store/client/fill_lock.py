@@ -38,7 +38,12 @@ _retry_at: weakref.WeakKeyDictionary[Client | AsyncClient, float] = weakref.Weak
 
 
 def _first_wait_s(client: Client | AsyncClient, wait_s: float) -> float | None:
-    """Return how many seconds the first attempt to acquire a lock may take."""
+    """Return the timeout in seconds for the first attempt to acquire the lock that lets only one process compute a
+    value missing from the store.
+
+    If the lock server has recently failed to answer, return None, which means to go on without the lock. When it is
+    time to try that server again, return 0.
+    """
     retry_at = _retry_at.get(client)
     if retry_at is None:
         return min(REACH_S, wait_s)
@@ -56,7 +61,7 @@ def _note(client: Client | AsyncClient, error: HoldfastError | None) -> None:
 
 
 class _Wait:
-    """How long a caller still waits for another process that computes the same value."""
+    """The state of one caller's wait for another process that is computing the same missing value."""
 
     def __init__(self, first_wait_s: float, wait_s: float) -> None:
         self._began = monotonic()
@@ -65,11 +70,16 @@ class _Wait:
         self.timeout_s = first_wait_s
 
     def goes_on(self, queue: Snapshot) -> bool:
-        """Return whether to go on waiting for the process that computes the value."""
-        # `queue` shows who has the lock now.
+        """Return whether to keep waiting for another process that is computing the same missing value. This is called
+        each time that an attempt to acquire the lock for that value times out.
+        """
+        # `queue` is a snapshot of that lock's holders and waiters, and so shows which process
+        # is computing the value now.
         now = monotonic()
         if now < self._began + self.timeout_s / 2:
-            return False  # the caller itself has the lock, and would wait for itself
+            # Acquiring the lock fails this long before its timeout only if the caller already holds it, in which
+            # case waiting would deadlock.
+            return False
         holder = max((claim.token for claim in queue.admitted), default=self._holder)
         if now >= self._until or self._holder not in (None, holder):
             return False
@@ -85,9 +95,11 @@ def _lock_name(store: str, key: Key) -> str:
 
 @contextlib.contextmanager
 def fill_lock(client: Client | None, store: str, key: Key, wait_s: float) -> Generator[None]:
-    """Hold a lock while a missing value is computed, so that only one process computes it."""
-    # The block runs without a lock if `client` is None, if its engine does not answer, or if the lock cannot be
-    # acquired within `wait_s` seconds.
+    """Hold a distributed lock while the ``with`` block computes the missing value of ``key`` in the store named
+    ``store``, so that only one process computes it.
+    """
+    # The body of the `with` statement runs without the lock if `client` is None, if the lock server does not answer, or
+    # if the lock cannot be acquired within `wait_s` seconds.
     lease = None if client is None else _acquire(client, _lock_name(store, key), wait_s)
     try:
         yield
@@ -118,10 +130,11 @@ def _acquire(client: Client, name: str, wait_s: float) -> Lease | None:
 
 @contextlib.asynccontextmanager
 async def async_fill_lock(client: AsyncClient | None, store: str, key: Key, wait_s: float) -> AsyncGenerator[None]:
-    """Hold a lock while a missing value is computed, so that only one process computes it.
+    """Hold a distributed lock in an ``async with`` block that computes the missing value of ``key``, so that
+    only one process computes it.
 
-    This is for asyncio. The block runs without a lock if ``client`` is None, if its engine does not answer, or if the
-    lock cannot be acquired within ``wait_s`` seconds.
+    The block runs without the lock if ``client`` is None, if the lock server does not answer, or if the lock cannot be
+    acquired within ``wait_s`` seconds.
     """
     lease = None if client is None else await _async_acquire(client, _lock_name(store, key), wait_s)
     try:

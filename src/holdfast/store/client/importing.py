@@ -26,12 +26,14 @@ class ImportProgress(NamedTuple):
 
 
 class ImportReport(NamedTuple):
-    """The result of an import from a Redis server into a store.
+    """The result of importing a Redis server's keys into a store.
 
-    ``first`` counts what happened when all keys were read for the first time, and ``last`` when they were read for the
-    last time, to check the copies: ``last.written`` are values that have changed meanwhile and were copied again.
-    ``left_out`` contains, by the kind of key, how many were not copied, and the names of some. ``deleted`` counts the
-    copies that were deleted, or would be in a dry run, because the server does not have them any more.
+    An import reads all keys in several passes. ``first`` has the counts of the first pass. ``last`` has those of the
+    final pass, which checks the copies: ``last.written`` counts the values that had changed and were copied again.
+
+    ``left_out`` maps each kind of key that was not copied to the number of such keys and some of their names.
+    ``deleted`` counts the imported keys that were deleted (or would be, in a dry run) because the Redis
+    server no longer has them.
     """
 
     first: Restored
@@ -41,7 +43,7 @@ class ImportReport(NamedTuple):
 
     @property
     def complete(self) -> bool:
-        """Whether the import is complete: all keys of the server are in the store."""
+        """Whether the import is complete, meaning that all keys of the source Redis server are now in the store."""
         return not self.last.written and self.left_out.keys() <= {OWN}
 
 
@@ -54,12 +56,13 @@ def import_redis(
     dry_run: bool = False,
     told: Callable[[ImportProgress], object] = lambda progress: None,
 ) -> ImportReport:
-    """Copy all strings of a Redis server into a store, with their lifetimes. Existing values of the store are kept.
+    """Copy all string keys of a Redis server into a store, with their expiry times. Values that the store's clients
+    have written are kept, unless ``replace`` is set.
 
-    Then read all keys again, and copy what has changed meanwhile, until nothing has. An import that was interrupted can
-    be started again: then it copies only what is missing. With ``delete``, also delete what an earlier import has
-    written and the server does not have any more. With ``dry_run`` nothing is written, and all keys are read once.
-    ``told`` is called with the progress.
+    After the first pass, all keys are read again and changes are copied, until a pass finds none or the limit on passes
+    is reached. An interrupted import can be started again, and then copies only what is missing. With ``delete``, also
+    delete keys that an earlier import wrote and that the Redis server no longer has. With ``dry_run``, nothing is
+    written, and all keys are read once. ``told`` is a callback that receives the progress.
     """
     first, done = None, Restored()
     left_out: dict[str, tuple[int, list[bytes]]] = {}

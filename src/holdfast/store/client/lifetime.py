@@ -23,8 +23,8 @@ from .state import StoreOptions
 class StoreBase(pickling.OneInProcess):
     """The part of the blocking `ShardedStore` that opens and closes its connections."""
 
-    # All threads of the process share the connections. `map` lists the store's nodes. If it is None, the list is read
-    # through `client`.
+    # All threads of the process share the connections. `map` describes the store's servers. If it is None, that
+    # description is loaded from the lock server that `client` is connected to.
 
     def __init__(self, name: str, map: StoreMap | None, client: Client | None, options: StoreOptions) -> None:
         self._name, self._map, self._client, self._options = name, map, client, options

@@ -13,13 +13,15 @@ cannot be told exactly, so the clocks of well-kept machines are better than any 
 class NodeTime:
     """The clock of a store's servers, as estimated by this client."""
 
-    # `wall` returns the seconds since 1970 by the client's own clock, which may be wrong or set at any time. `steady`
-    # returns the seconds on a clock that nobody sets.
+    # `wall` is a function that returns this machine's wall-clock time in seconds since 1970, which may be wrong or
+    # jump. `steady` returns the seconds on a monotonic clock.
 
     def __init__(self, wall: Callable[[], float], steady: Callable[[], float]) -> None:
         self._wall, self._steady = wall, steady
-        self._ahead_s = 0.0  # how far the nodes' clocks are ahead of the client's own clock
-        self._clocks: dict[str, float] = {}  # maps a node to the difference between its clock and the steady one
+        # How many seconds the clocks of the store's servers are ahead of this machine's wall clock.
+        self._ahead_s = 0.0
+        # Maps each node to the offset of its clock from this client's monotonic clock (`steady`).
+        self._clocks: dict[str, float] = {}
         self._set_at = wall() - steady()
 
     def now_ms(self) -> int:
@@ -36,13 +38,16 @@ class NodeTime:
 
     @property
     def is_doubtful(self) -> bool:
-        """Return whether this machine's clock was set since it was last compared with the servers' clocks."""
+        """Return whether the estimate of the servers' time may be wrong, because this machine's clock has jumped since
+        it was last compared with theirs.
+        """
         return abs(self._wall() - self._steady() - self._set_at) > TOLERANCE_S
 
     def learn(self, times_ms: Mapping[str, int], took_s: float, nodes: Collection[str]) -> None:
         """Compare this machine's clock with the times that the store's servers have just reported."""
-        # All of them answered within `took_s` seconds. `nodes` are the present nodes of the store. Their median counts,
-        # so that one wrong clock among several does no harm.
+        # `times_ms` has the time that each server reported, and `took_s` is how long the request took. Servers
+        # that are no longer in `nodes` are ignored. The median of the clocks is used, so that one wrong clock
+        # among several does no harm.
         steady_s = self._steady()
         self._set_at = own_s = self._wall() - steady_s
         told = {name: time_ms / 1000 - (steady_s - took_s) for name, time_ms in times_ms.items()}

@@ -19,7 +19,11 @@ from .running import RunningStore
 
 
 class CheckedServer(NamedTuple):
-    """A server that was found to have the right data of a store."""
+    """Facts about a server at a store node's new URL, collected while verifying that it has that node's data.
+
+    ``marker`` is the status record stored on the server. ``moved`` says whether the node's address has changed, and
+    ``restarted`` whether the server has restarted since that record was written.
+    """
 
     marker: NodeMarker
     moved: bool
@@ -27,10 +31,11 @@ class CheckedServer(NamedTuple):
 
 
 async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -> dict[str, CheckedServer]:
-    """Connect to servers whose URLs have changed, and check that each has the right data.
+    """Connect to the new URLs in ``changed``, and check that each leads to the server that holds
+    the data of that store node.
 
-    Raise `Unavailable` if a server does not answer, and `Misuse` if it is the wrong one, or if the server at the old
-    URL still runs. Clients could otherwise write to both of them.
+    Raise `Unavailable` if a server does not answer. Raise `Misuse` if it holds other data, or if a different server is
+    still running at the node's old URL, because clients could then write to both.
     """
     moved = {name for name, server in changed.items() if address(server.url) != address(map.servers[name].url)}
     before = await _running_servers(access, map, moved)
@@ -44,17 +49,23 @@ async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -
         former, present = before.get(name), access.servers.identities.get(name)
         if former is not None and (present is None or former.run_id != present.run_id):
             raise Misuse(
-                f"the former server of the node {name} still runs at {':'.join(address(map.servers[name].url))}: stop "
-                "it first, because clients that still use it would write what the new one lacks"
+                f"the former server of the node {name} still runs at "
+                f"{':'.join(address(map.servers[name].url))}: stop it first, because clients that still use "
+                "it would make writes that the new server never gets"
             )
         found[name] = CheckedServer(marker, name in moved, restarted=marker.run_id != reply.run_id)
     return found
 
 
 async def adopt_servers(access: RunningStore, map: StoreMap, checked: Mapping[str, CheckedServer]) -> None:
-    """Tell all servers of a store that the URLs of some have changed."""
-    # Clients learn of the new map from nodes with a later epoch. A server that was copied while clients wrote may lack
-    # some writes.
+    """Tell all servers of a store that some of their URLs have changed. ``map`` is the updated list of servers.
+
+    ``checked`` describes the servers that were found at the new URLs. Those that may have missed
+    writes are marked for repair.
+    """
+    # An empty write tells each server the new version (epoch) of the server list, from which other clients learn that
+    # the list has changed. A server whose data was copied to a new address while clients were writing may lack some
+    # writes, so it is marked as behind.
     access.use_map(map)
     await access.execute(send_all({name: [WriteRecords(map.origin, [])] for name in map.servers}))
     for name, server in checked.items():
@@ -72,7 +83,10 @@ async def _running_servers(access: RunningStore, map: StoreMap, names: set[str])
 
 def _refuse_copy(name: str, former: str) -> None:
     if os.path.exists(former):
-        raise Misuse(f"the file of the node {name} is still at {former}: move it, and do not copy it")
+        raise Misuse(
+            f"the database file of the node {name} is still at {former}, its old location: move it to the new "
+            "one, and do not copy it"
+        )
 
 
 async def _probe(
@@ -94,7 +108,12 @@ def _marker_of(map: StoreMap, name: str, server: Server, reply: ProbeReply) -> N
         )
     marker = unpack(reply.marker)
     if marker.store != map.store:
-        raise Misuse(f"the server at {where} {belongs_elsewhere(marker.store)}")
+        raise Misuse(
+            f"the server at {where} cannot be used for this store, because it {belongs_elsewhere(marker.store)}"
+        )
     if not marker.belongs_to(name):
-        raise Misuse(f"the server at {where} has the data of another node of this store, not of {name}")
+        raise Misuse(
+            f"the server at {where} has the data of another node of this store, not of the node {name}: check the "
+            "URL given for that node"
+        )
     return marker

@@ -53,9 +53,9 @@ class Entry(NamedTuple):
 class StoreOperations:
     """The operations of a store, such as `get` and `set`, with checks of their arguments."""
 
-    # `until` is the monotonic time at which an operation has to end. With `spread`, reads ask fast nodes more often.
-    # Otherwise they ask the same nodes for a key each time. `own_s` turns a time of the nodes, in milliseconds, into
-    # seconds on the clock of this machine.
+    # In all methods, `until` is the operation's deadline on the monotonic clock. If `spread` is true, reads favour the
+    # replicas that answer fastest; otherwise a key is always read from the same replicas. `own_s` converts a server
+    # timestamp in milliseconds to seconds on this machine's clock.
 
     def __init__(
         self,
@@ -78,8 +78,10 @@ class StoreOperations:
         return (yield from self._record(until, key, token)).value_at(self._now_ms())
 
     def entry(self, until: float, key: Key, token: int | HasToken | None) -> Operation[Entry | None]:
-        """Return the value of a key with its version, or None if it has no value."""
-        # If a token is given, later writes with lower tokens are refused.
+        """Read ``key`` from the store, and return an `Entry` with its value and version, or None if it has no value.
+        ``until`` is the deadline.
+        """
+        # If a fencing token is given, the read also makes the store refuse later writes to this key with a lower token.
         return self._entry((yield from self._record(until, key, token)))
 
     def _record(self, until: float, key: Key, token: int | HasToken | None) -> Operation[Record]:
@@ -132,7 +134,11 @@ class StoreOperations:
     def update(
         self, until: float, key: Key, change: Callable[[bytes | None], bytes | None], ttl_s: float | KeepTtl | None
     ) -> Operation[bytes | None]:
-        """Replace the value of a key by what the function ``change`` returns for it, and return the new value."""
+        """Call ``change`` with the current value of ``key``, store the result, and return it.
+
+        ``until`` is the operation's deadline. ``ttl_s`` is the new value's lifetime, or "keep" to
+        leave the expiry unchanged.
+        """
         # If `change` returns None, nothing is written.
         data, change = validation.key_of(key), validation.function_of("change", change)
         if ttl_s != "keep":
@@ -172,7 +178,9 @@ class StoreOperations:
     def cas(
         self, until: float, key: Key, value: bytes, version: Version | None, ttl_s: float | KeepTtl | None
     ) -> Operation[Entry | None]:
-        """Write a value if the key still has this version. Return the new entry, or None if nothing was written."""
+        """Compare and set: write ``value`` only if ``key`` is still at ``version``. Return the new `Entry`, or None if
+        nothing was written. ``until`` is the deadline.
+        """
         # A `version` of None means that the key must have no value.
         expected = None if version is None else validation.stamp_of(version)
         item = self._item(key, value, None if ttl_s == "keep" else ttl_s)
@@ -194,7 +202,9 @@ class StoreOperations:
 
 
 class CachedOperations(StoreOperations):
-    """The operations of a store, such as `get` and `set`, with a cache for values."""
+    """The operations of a key-value store, such as `get` and `set`, with reads served from an
+    in-process cache if possible.
+    """
 
     def __init__(
         self,
@@ -209,8 +219,12 @@ class CachedOperations(StoreOperations):
         self._cache = cache
 
     def get(self, until: float, key: Key, token: int | HasToken | None) -> Operation[bytes | None]:
-        """Return the value of a key, from the cache if possible."""
-        # If a token is given, the value is always read from the nodes.
+        """Return the value of ``key``, from this process's local cache if possible, and
+        otherwise from the store's nodes.
+
+        ``until`` is the operation's deadline, and ``token`` is an optional fencing token.
+        """
+        # A read with a fencing token bypasses the cache, and always goes to the store's nodes.
         if token is not None:
             return (yield from super().get(until, key, token))
         data = validation.key_of(key)
@@ -226,7 +240,9 @@ class CachedOperations(StoreOperations):
                 self._cache.end_read(data, ticket, record)
 
     def get_many(self, until: float, keys: Iterable[K]) -> Operation[dict[K, bytes]]:
-        """Return the values of these keys, from the cache if possible. Keys without a value are left out."""
+        """Return a dict of the values of ``keys``, from this process's local cache where possible, and otherwise from
+        the servers. Keys without a value are left out. ``until`` is the deadline.
+        """
         wanted, now_ms, map = validation.keys_of(keys), self._now_ms(), self._registers.map
         found = {key: self._cache.get(data, now_ms) for key, data in wanted.items()}
         tickets = {data: self._cache.begin_read(map, data) for key, data in wanted.items() if found[key] is None}
@@ -270,24 +286,32 @@ class CachedOperations(StoreOperations):
         return self._then_drop((key,), super().update(until, key, change, ttl_s))
 
     def incr(self, until: float, key: Key, by: int, ttl_s: float | None) -> Operation[int]:
-        """Add ``by`` to the number in a key, and return the sum."""
+        """Add ``by`` to the integer stored under ``key``, drop the key from the local
+        cache, and return the new value.
+        """
         return self._then_drop((key,), super().incr(until, key, by, ttl_s))
 
     def put(
         self, until: float, key: Key, value: bytes, token: int | HasToken, ttl_s: float | None
     ) -> Operation[WriteStamp]:
-        """Write the value of a key under a fencing token. Raise `StaleToken` if the key was used with a higher one."""
+        """Write ``value`` to ``key``, guarded by the fencing token ``token``, and drop the key from the local cache.
+        Raise `StaleToken` if the key has already been used with a higher token.
+        """
         return self._then_drop((key,), super().put(until, key, value, token, ttl_s))
 
     def cas(
         self, until: float, key: Key, value: bytes, version: Version | None, ttl_s: float | KeepTtl | None
     ) -> Operation[Entry | None]:
-        """Write a value if the key still has this version. Return the new entry, or None if nothing was written."""
+        """Compare and swap: write ``value`` only if ``key`` still has this ``version``. Return the new entry, or
+        None if nothing was written.
+        """
         # A `version` of None means that the key must have no value.
         return self._then_drop((key,), super().cas(until, key, value, version, ttl_s))
 
     def _then_drop(self, keys: Iterable[K], operation: Operation[T]) -> Operation[T]:
-        """Run an operation that writes keys, then remove the keys from the cache."""
+        """Run ``operation``, which writes ``keys``, and then remove those keys from this process's
+        local cache, even if it failed.
+        """
         try:
             return (yield from operation)
         finally:

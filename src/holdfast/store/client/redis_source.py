@@ -75,12 +75,16 @@ class RedisSource:
                 return
 
     def missing(self, keys: Sequence[bytes]) -> list[bytes]:
-        """Return which of these keys are no strings on the Redis server: they are gone, or have another type."""
+        """Return those of ``keys`` that have no string value on the Redis server, because they no longer
+        exist or have another type.
+        """
         kinds = self._ask([pack("TYPE", key) for key in keys])
         return [key for key, kind in zip(keys, kinds, strict=True) if kind != b"string"]
 
     def unread(self) -> list[str]:
-        """Return a sentence for each place with keys that are not read: other databases, and the rest of a cluster."""
+        """Return messages for the user about keys that this import from Redis does not cover: those in other databases,
+        and those on other nodes of a cluster.
+        """
         try:
             info = b"".join(self._ask([pack("INFO", "keyspace"), pack("INFO", "cluster")])).decode()
         except Misuse:
@@ -106,7 +110,7 @@ class RedisSource:
         replies = self._ask([command for key in keys for command in (pack("PTTL", key), pack("GET", key))])
         now_s, size, others = wall(), 0, list[bytes]()
         for key, ttl_ms, value in zip(keys, replies[::2], replies[1::2], strict=True):
-            if isinstance(value, ErrorReply):  # the key has another type
+            if isinstance(value, ErrorReply):  # GET fails if the key holds something other than a string.
                 others.append(key)
             elif value is None:
                 continue  # it has expired since it was listed

@@ -34,9 +34,10 @@ END_S = 1.0
 
 
 class RunningStore(StoreClientState):
-    """The connections and background threads of a blocking store."""
+    """The connections and background threads behind a `ShardedStore` of the blocking (non-async) API."""
 
-    # They hold no reference to the user's store object, so that it can be garbage-collected.
+    # This object and its threads hold no reference to the user's store object, so that the
+    # latter can be garbage-collected.
 
     def __init__(
         self,
@@ -48,8 +49,8 @@ class RunningStore(StoreClientState):
         checks: bool = True,
     ) -> None:
         """Connect to the servers of a store."""
-        # `founds` says whether this may create a store on new servers. With `checks` set to False, the nodes are
-        # neither checked nor changed.
+        # If `founds` is true, this client may initialize a new store on empty servers. If `checks` is false, it neither
+        # checks nor modifies the servers.
         super().__init__(map, options, asynchronous=False)
         self.link = StoreLink(self.servers, self._newer_map)
         self.flights = SingleFlight()
@@ -71,12 +72,14 @@ class RunningStore(StoreClientState):
             self._start_thread("map", lambda: self._follow_map(watch))
 
     def _check_nodes(self) -> None:
-        """Check all servers of the store."""
-        # Raise `Misuse` if the nodes cannot become a store.
+        """Probe the state of all servers of the key-value store when this client connects, and
+        do any urgent maintenance.
+        """
+        # Raises `Misuse` if the servers cannot be used for this store, for example because they belong to another one.
         try:
             drive(self._maintainer.begin())
         except HoldfastError as error:
-            log.info("store %s: the first check of its nodes is not complete: %s", self.map.name, error)
+            log.info("store %s: the check of its nodes at startup could not be completed: %s", self.map.name, error)
         try:
             self.check(self._maintainer.diagnosis)
         except Misuse:
@@ -96,7 +99,7 @@ class RunningStore(StoreClientState):
             self._subscriber = self._subscriber or InvalidationSubscriber(self.servers, self.cache)
             self._subscriber.start()
 
-    # -- operations of the user
+    # The following methods run the operations that the application calls, such as reads and writes.
 
     def run(self, operation: Callable[..., Operation[T]], *args: Any) -> T:
         """Run an operation of the store, such as a read, and return its result."""
@@ -106,15 +109,19 @@ class RunningStore(StoreClientState):
         return self.link.run(operation(until, *args), until)
 
     def run_alone(self, operation: Callable[..., Operation[T]], key: Key, *args: Any) -> T:
-        """Run an operation that changes a value, after other threads have finished their changes of the same key."""
-        # The threads of this process take turns at a key, so that they do not have to repeat their changes.
+        """Run a read-modify-write operation on ``key``, after other threads of this process have
+        finished theirs on that key.
+        """
+        # Updates of the same key are serialized within this process, because concurrent ones would
+        # conflict and have to be retried.
         if self.time.is_doubtful:
             drive(self.ask_time(self.execute))
         until = monotonic() + self.options.within_s
         with self._updates.enter(key, self.options.within_s / 2):
             return self.link.run(operation(until, key, *args), until)
 
-    # -- what maintainer and mover need (`StoreAccess`)
+    # The following methods implement `StoreAccess`, the interface through which background repair and data
+    # migration reach the servers.
 
     async def execute(self, operation: Operation[T]) -> T:
         """Run a maintenance operation on the store's servers, and return its result."""
@@ -122,7 +129,8 @@ class RunningStore(StoreClientState):
             return self.link.run(operation, monotonic() + BACKGROUND_S)
         except Misuse as error:
             if self._closing.is_set():
-                raise Unavailable(str(error)) from None  # nothing is wrong: the connections were closed meanwhile
+                # The store is being closed, so its connections were closed during the operation. That is not a misuse.
+                raise Unavailable(str(error)) from None
             raise
 
     async def sleep(self, delay_s: float) -> None:
@@ -140,9 +148,11 @@ class RunningStore(StoreClientState):
         self._subscribe()
 
     def _newer_map(self, epoch: int) -> StoreMap:
-        """Return the latest list of the store's servers."""
-        # `epoch` is the version of the list that some node knows. If it is newer than this client's list, the list is
-        # loaded again.
+        """Return the store map (the list of the store's servers), reloading it first if its
+        version is below ``epoch``.
+        """
+        # `epoch` is the version of the server list that one of the servers has reported. If reloading the list
+        # fails, the old one is returned.
         if self.map.epoch < epoch:
             try:
                 drive(self.refresh_map())
@@ -150,14 +160,17 @@ class RunningStore(StoreClientState):
                 log.info("store %s: the new list of its nodes cannot be loaded now: %s", self.map.name, error)
         return self.map
 
-    # -- background threads
+    # The following methods run in the store's background threads.
 
     def _maintain(self) -> None:
         try:
             drive(self._maintainer.run())
         except Exception:
             if not self._closing.is_set():
-                log.exception("store %s: this client no longer maintains its nodes, because of an error", self.map.name)
+                log.exception(
+                    "store %s: an error has stopped this client's background maintenance of the store's nodes",
+                    self.map.name,
+                )
         finally:
             self._thread_ends()
 
@@ -168,7 +181,10 @@ class RunningStore(StoreClientState):
         except HoldfastError as error:
             if not self._closing.is_set():
                 log.warning(
-                    "store %s: this client no longer learns when its nodes are changed: %s", self.map.name, error
+                    "store %s: this client no longer learns when its nodes are changed, because watching the "
+                    "list of nodes failed: %s",
+                    self.map.name,
+                    error,
                 )
         finally:
             with contextlib.suppress(HoldfastError):
@@ -179,8 +195,6 @@ class RunningStore(StoreClientState):
         if self._discarded:
             self.link.close()
 
-    # -- the end
-
     def close(self) -> None:
         """End the background threads, and close all connections."""
         self._stop()
@@ -189,9 +203,11 @@ class RunningStore(StoreClientState):
             thread.join(END_S)
 
     def forget(self) -> None:
-        """Clean up after the user's store was garbage-collected without being closed."""
-        # Any thread can call this, even one that holds a lock of this object. So the last background thread closes the
-        # connections.
+        """Stop the background threads and close the connections, because the user's store object was
+        garbage-collected without being closed.
+        """
+        # The garbage collector can call this in any thread, even one that holds one of this object's locks. So closing
+        # the connections is left to the background threads, which do it as they exit.
         self._discarded = True
         self._stop()
         if not self._threads:

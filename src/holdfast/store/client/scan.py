@@ -36,7 +36,9 @@ class KeyPage(NamedTuple):
 
 
 class ScanContext(Protocol):
-    """The data of a store's client that a scan of its keys needs."""
+    """The interface that a scan of all keys needs from a store's client: the list of servers, their health, and the
+    current time on their clocks.
+    """
 
     @property
     def map(self) -> StoreMap:
@@ -45,7 +47,7 @@ class ScanContext(Protocol):
 
     @property
     def health(self) -> NodeHealth:
-        """Which servers of the store answer, and how fast."""
+        """The client's record of which of the store's servers are responding, and how fast."""
         ...
 
     def now_ms(self) -> int:
@@ -56,15 +58,19 @@ class ScanContext(Protocol):
 class KeyScan:
     """A scan of all keys in a store that begin with a prefix."""
 
-    # With `copied`, it finds only keys whose values are copies from elsewhere, which no client has changed.
+    # If `copied` is true, the scan finds only keys whose values were imported into the store and have not been
+    # changed by a client since.
 
     def __init__(self, context: ScanContext, prefix: bytes, *, copied: bool = False) -> None:
         self._context, self._prefix, self._copied = context, prefix, copied
         self._map = context.map
         self._failed: dict[str, Exception] = {}
-        self._reads: list[tuple[str, set[int]]] = []  # the nodes that are still to be read, and for which partitions
+        # Each pair has a node that still has to be scanned, and the partitions whose keys are to be read from it.
+        self._reads: list[tuple[str, set[int]]] = []
         self._cursor = 0
-        self._decided: set[RecordKey] = set()  # keys on which the nodes differed, and that later nodes must skip
+        # The replicas of these keys disagreed. The keys have been handled already, so the scan skips
+        # them on the remaining nodes.
+        self._decided: set[RecordKey] = set()
         self._plan(range(self._map.partitions))
 
     @property
@@ -73,7 +79,10 @@ class KeyScan:
         return not self._reads
 
     def next_page(self) -> Operation[KeyPage]:
-        """Read the next page of keys, which may be empty. Raise `Unavailable` if keys could be missed."""
+        """Read the next page of this scan of the store's keys. The page may be empty.
+
+        Raise `Unavailable` if too few nodes answer to be sure that no key is missed.
+        """
         name, partitions = self._reads[0]
         try:
             page = yield from self._read(name)
@@ -86,7 +95,8 @@ class KeyScan:
         except NodeFailed as error:
             return KeyPage([], self._fail(error))
         if self._context.map is not self._map:
-            # The nodes were changed, and may have dropped keys before they answered: read this page again.
+            # The store's list of nodes changed during the read, so this node may have dropped keys before it answered.
+            # Discard the page so that it is read again.
             return KeyPage([], self._moved_away())
         self._cursor = page.cursor
         if not page.cursor:
@@ -94,7 +104,11 @@ class KeyScan:
         return KeyPage(self._listed(found, later))
 
     def _listed(self, found: Mapping[RecordKey, Record], later: Mapping[RecordKey, list[Record]]) -> list[RecordKey]:
-        """Return the keys of a page that have a value, except for keys that a later node will list."""
+        """Return the keys that a scan should report from ``found``, one page of records read from one node.
+
+        Keys without a current value are left out. ``later`` has the copies on nodes that are still to be scanned. If
+        these all match, the key is left for one of those nodes to report, so that it is listed only once.
+        """
         now_ms, keys = self._context.now_ms(), list[RecordKey]()
         for key, head in found.items():
             newest = head
@@ -107,7 +121,7 @@ class KeyScan:
                 keys.append(key)
         return keys
 
-    # -- which nodes to read
+    # The following methods choose the nodes from which the scan reads each partition.
 
     def _plan(self, partitions: Iterable[int]) -> None:
         map, health = self._map, self._context.health
@@ -120,7 +134,7 @@ class KeyScan:
             if len(names) < (needed if map.strict else 1):
                 why = "; ".join(str(error) for error in self._failed.values())
                 raise Unavailable(
-                    f"store {map.name!r}: too few nodes answer to find all keys: {why or 'none is ready'}"
+                    f"store {map.name!r}: cannot list all keys, because too few nodes answer: {why or 'none is ready'}"
                 )
             for name in names:
                 chosen[name].add(partition)
@@ -152,10 +166,10 @@ class KeyScan:
         )
         return self._again(moved) if moved else moved
 
-    # -- requests
+    # The following methods fetch pages of keys from the servers, and check the replies.
 
     def _read(self, name: str) -> Operation[ScanReply]:
-        """Read one page of the keys on one server."""
+        """Fetch the next page of this key scan from the server called ``name``."""
         answers = yield from ask({name: (ScanRecords(self._cursor, PAGE, prefix=self._prefix), ReadRecords(()))})
         page, reply = self._replies(name, answers[name])
         epoch = self._epoch(name, reply)
@@ -166,7 +180,9 @@ class KeyScan:
         return page  # type: ignore[no-any-return]
 
     def _found_later(self, found: Mapping[RecordKey, Record]) -> Operation[dict[RecordKey, list[Record]]]:
-        """Return the records of these keys on the nodes that the scan will read later."""
+        """Look up the keys in ``found`` on the nodes that this scan has not reached yet. Return, for each key, the
+        records that those nodes have for it, without their values.
+        """
         asked: defaultdict[str, list[RecordKey]] = defaultdict(list)
         for name, partitions in self._reads[1:]:
             keys = [key for key in found if key.partition in partitions]

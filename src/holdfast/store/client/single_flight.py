@@ -39,7 +39,9 @@ class _KeyLocks(Generic[L]):
         self._locks: dict[bytes, _KeyLock[L]] = {}
 
     def checkout(self, key: bytes, new: type[L]) -> _KeyLock[L]:
-        """Return the lock for computing the value of a key, and count the threads that use the lock."""
+        """Return the in-process lock that guards computing the value of ``key``, and increment its reference count. If
+        the key has no lock yet, create one by calling ``new``.
+        """
         found = self._locks.get(key)
         if found is None:
             found = self._locks[key] = _KeyLock(new())
@@ -47,7 +49,7 @@ class _KeyLocks(Generic[L]):
         return found
 
     def checkin(self, key: bytes) -> None:
-        """Delete the lock of a key if no other thread uses it."""
+        """Give up this thread's reference to the lock for ``key``, and delete the lock if no other thread uses it."""
         found = self._locks[key]
         found.users -= 1
         if not found.users:
@@ -64,9 +66,11 @@ class SingleFlight:
 
     @contextlib.contextmanager
     def enter(self, key: Key, wait_s: float) -> Generator[None]:
-        """Let only one thread at a time run this ``with`` block for a key."""
-        # A thread that has waited for `wait_s` seconds runs the block as well. So does one that has waited for
-        # `RECHECK_S` seconds if the block of another thread has failed meanwhile.
+        """Guard a ``with`` block that computes the value of ``key``, so that only one thread at a
+        time runs it for that key.
+        """
+        # A thread stops waiting and runs the block anyway after `wait_s` seconds. It does so sooner if another thread's
+        # block has failed, which it checks every `RECHECK_S` seconds.
         data = key_of(key)
         with self._guard:
             found = self._locks.checkout(data, threading.RLock)
@@ -96,9 +100,9 @@ class AsyncSingleFlight:
 
     @contextlib.asynccontextmanager
     async def enter(self, key: Key, wait_s: float) -> AsyncGenerator[None]:
-        """Let only one task at a time run this ``with`` block for a key."""
-        # A task that has waited for `wait_s` seconds runs the block as well. So does one that has waited for
-        # `RECHECK_S` seconds if the block of another task has failed meanwhile.
+        """Let only one task at a time run the ``async with`` block that computes the missing value of ``key``."""
+        # There are two exceptions, in which a waiting task runs the block anyway: it has waited for `wait_s` seconds,
+        # or another task's block has failed meanwhile. It checks for such a failure every `RECHECK_S` seconds.
         data = key_of(key)
         found = self._locks.checkout(data, asyncio.Lock)
         acquired, failures, until = False, found.failures, monotonic() + wait_s

@@ -54,7 +54,7 @@ DEFAULTS = StoreOptions(within_s=2.0, spread=False, max_ejected=0.5, try_s=MOST_
 class StoreClientState:
     """The list of a store's servers, their health, and the cached values, as one client knows them."""
 
-    # Subclasses add the connections.
+    # This class has no connections to the servers. Its blocking and asyncio subclasses add them.
 
     def __init__(self, map: StoreMap, options: StoreOptions, *, asynchronous: bool) -> None:
         self.options = options
@@ -98,7 +98,7 @@ class StoreClientState:
 
     def use_map(self, map: StoreMap) -> None:
         """Replace the list of the store's servers by a newer one."""
-        # Raise `Misuse` if it is the map of another store.
+        # Raises `Misuse` if `map` belongs to a different store than the one that this client uses.
         present = self.registers.map
         if map.store != present.store:
             raise Misuse(f"the store {map.name!r} was replaced by another store of the same name: make a new client")
@@ -109,7 +109,9 @@ class StoreClientState:
                 self.cache.clear()
 
     def add_servers(self, servers: Servers) -> None:
-        """Also connect to these servers, until the client gets a new list of the store's servers."""
+        """Let the client connect to ``servers`` in addition to the store's current ones, until it next loads a new
+        list of the store's servers.
+        """
         self.servers.update({**self.map.servers, **servers})
 
     def learn_time(self, times_ms: Mapping[str, int], took_s: float) -> None:
@@ -117,14 +119,19 @@ class StoreClientState:
         self.time.learn(times_ms, took_s, self.map.servers)
 
     async def ask_time(self, execute: Callable[[Operation[Any]], Awaitable[Any]]) -> None:
-        """Ask the store's servers for their time, because the clock of this machine was set."""
+        """Ask the store's servers for their time, to update the estimated offset of their clocks. This is needed after
+        this machine's clock has been adjusted.
+        """
         began = self.now()
         with contextlib.suppress(HoldfastError):
             replies = await execute(probe(self.map))
             self.learn_time({name: reply.now_ms for name, reply in replies.items()}, self.now() - began)
 
     def check(self, diagnosis: Diagnosis) -> None:
-        """Raise `Misuse` if the servers in the list cannot be used as a store."""
+        """Raise `Misuse` if ``diagnosis``, the result of probing the servers, shows that they cannot serve this store.
+
+        That is the case if some are unusable, for example because they belong to another store, and none is in service.
+        """
         if diagnosis.unusable and not any(map(counts, diagnosis.markers.values())):
             names: dict[str, list[str]] = {}
             for name, why in diagnosis.unusable.items():

@@ -91,11 +91,12 @@ class NoSuchMethod(Misuse, AttributeError):
 
 def explained(kind: C) -> C:
     """Make all methods of a class raise `Misuse` with an example of the right call if their arguments are wrong."""
-    # The class also gets the syntax of a dict and the methods of other libraries, which only raise such errors. Type
-    # checkers do not see them.
+    # The class also gets stubs for dict syntax (``store[key]``) and for method names from other client libraries, which
+    # raise an error that shows the right call. They are added at run time, so type checkers do not see them.
     for name, method in list(vars(kind).items()):
         if name == "__init__":
-            setattr(kind, name, hide_variables(_explained(method)))  # URLs of nodes may have passwords
+            # Keep the passwords in node URLs out of error reports.
+            setattr(kind, name, hide_variables(_explained(method)))
         elif inspect.isfunction(method) and not name.startswith("_"):
             setattr(kind, name, _explained(method))
     for name, (written, right) in _SYNTAX.items():
@@ -172,5 +173,5 @@ def _is_true(self: Any) -> bool:
 
 def _missing(self: Any, name: str) -> NoReturn:
     if name in METHODS:
-        raise NoSuchMethod(f"a store has no {name}: {METHODS[name]}")
+        raise NoSuchMethod(f"holdfast's key-value store has no {name} method; what to do instead: {METHODS[name]}")
     raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}", name=name, obj=self)

@@ -39,7 +39,7 @@ class ValueCache:
     def __init__(self, most: int, most_s: float, now: Callable[[], float]) -> None:
         if not is_whole(most) or most < 1:
             raise Misuse(
-                f"local is how many values are cached in this process, a whole number from 1, not {shown(most)}"
+                f"local= must be a positive integer (the number of values to cache in this process), not {shown(most)}"
             )
         self._most, self._most_s, self._now = most, most_s, now
         self._values: dict[bytes, CachedValue] = {}
@@ -47,7 +47,7 @@ class ValueCache:
         self._reporting: set[str] = set()  # nodes that tell this client which keys were written
         self._lock = threading.RLock()  # a signal handler may use the store, so the lock must be reentrant
 
-    # -- reads
+    # The following methods are used when the application reads a key.
 
     def get(self, key: bytes, now_ms: int) -> bytes | None:
         """Return the cached value of a key, or None if there is none."""
@@ -57,8 +57,12 @@ class ValueCache:
         return cached.value
 
     def begin_read(self, map: StoreMap, key: bytes) -> object | None:
-        """Return a ticket for a read, with which the value can be cached afterwards."""
-        # Return None if the value must not be cached, since later writes to the key might not be reported.
+        """Register that ``key`` is about to be read from the servers, and return a ticket.
+
+        Pass the ticket to `end_read` afterwards, so that the value that was read can be cached.
+        """
+        # Return None if the value must not be cached, because the servers might not notify this client
+        # of later writes to the key.
         (names, *others) = map.sets(map.partition(key))
         if others or sum(name in self._reporting for name in names) <= len(names) - map.write:
             return None
@@ -68,7 +72,9 @@ class ValueCache:
         return ticket
 
     def end_read(self, key: bytes, ticket: object, record: Record | None) -> None:
-        """Cache the value that was read, unless the key was written during the read."""
+        """Finish a read of ``key`` from the servers: cache the value in ``record``, unless the key was written
+        while the read was in progress.
+        """
         # `ticket` was returned when the read began. `record` is None if the read failed.
         with self._lock:
             if self._reads.get(key) is not ticket:
@@ -82,10 +88,10 @@ class ValueCache:
             if len(self._values) > self._most:
                 del self._values[next(iter(self._values))]
 
-    # -- invalidation
+    # The following methods invalidate cached values.
 
     def drop(self, keys: Iterable[bytes]) -> None:
-        """Remove written keys from the cache."""
+        """Invalidate the locally cached values of ``keys``, because these keys have been written."""
         # Reads of these keys that are still running will not be cached.
         with self._lock:
             for key in keys:
@@ -99,8 +105,9 @@ class ValueCache:
             self._reads.clear()
 
     def subscribed(self, name: str) -> None:
-        """Record that a server of the store now reports written keys, so that their values can be cached."""
-        # From now on, the values of its keys may be cached.
+        """Record that this client now receives invalidation messages from the server ``name``, which
+        report the keys written there.
+        """
         self._reporting.add(name)
 
     def unsubscribed(self, name: str) -> None:
@@ -109,12 +116,15 @@ class ValueCache:
         self.clear()
 
     def receive(self, reply: Any, prefix: bytes) -> None:
-        """Remove keys from the cache that a Redis server reports as written."""
-        # `prefix` precedes the store's keys on its servers.
+        """Handle an invalidation message from a Redis server: remove the keys that it reports
+        as changed from this cache.
+        """
+        # `reply` is an invalidation message from Redis. `prefix` is the prefix that all of this
+        # store's keys have in Redis.
         if not _is_list(reply) or reply[0] != b"message":
             return
         keys: list[bytes] | None = reply[2]
-        if keys is None:  # the server was emptied
+        if keys is None:  # Redis sends no list of keys when all its data was flushed
             self.clear()
         else:
             start = len(prefix) + 5

@@ -61,11 +61,12 @@ _Placed = dict[int, tuple[Sets, tuple[str, ...]]]
 
 @dataclass(frozen=True)
 class StoreMap:
-    """The list of a store's servers, which also says which of them keep a key.
+    """The configuration of a replicated key-value store: its servers, and which of them keep each key.
 
-    ``store`` identifies the store on its servers. ``write`` and ``read`` are how many of the ``replicas`` of a key have
-    to confirm a write and answer a read. ``epoch`` grows with each change of the servers. While they are being changed,
-    ``after`` contains the new servers, and ``done`` the partitions that have already moved.
+    ``store`` is the ID by which the servers recognize the store. Each key is kept on ``replicas`` servers, of which
+    ``write`` must confirm a write and ``read`` must answer a read. ``epoch`` is a version number that rises whenever
+    the list of servers changes. During such a change, ``after`` is the new list, and ``done`` contains the partitions
+    (groups of keys) that have already moved.
     """
 
     name: str
@@ -93,7 +94,10 @@ class StoreMap:
         check_name(self.name, "store's name")
         _check_whole("partitions", self.partitions, 1, MOST_PARTITIONS)
         if not is_whole(self.replicas) or self.replicas < 1:
-            raise Misuse(f"replicas must be a whole number from 1, not {shown(self.replicas)}")
+            raise Misuse(
+                "replicas must be a whole number from 1 upwards (the number of copies of each key), not "
+                f"{shown(self.replicas)}"
+            )
         _check_whole("write", self.write, 1, self.replicas)
         _check_whole("read", self.read, 1, self.replicas)
         strict = self.read + self.write > self.replicas and 2 * self.write > self.replicas
@@ -124,27 +128,30 @@ class StoreMap:
         read: int = 2,
         partitions: int = PARTITIONS,
     ) -> Self:
-        """Return the store map for a list of servers that never changes.
+        """Return a store map (the servers and replication settings of a store) for a fixed list of servers.
 
-        The same arguments always give the same store. Its servers refuse clients that use other arguments.
+        The store's id is derived from the arguments, so clients that pass the same ones share one store. Its servers
+        refuse clients that pass different ones.
         """
         servers = servers_of(nodes)
         map = cls(name, "", servers, replicas, write, read, partitions)
         text = repr((name, placement_of(servers).fingerprint(), replicas, write, read, partitions))
         return replace(map, store=f"{_STATIC}{xxh64(text.encode(errors='surrogatepass'), 0):016x}")
 
-    # -- lookups
-
     @property
     def is_static(self) -> bool:
-        """Whether the list of the store's servers is written in the user's code, and stored nowhere."""
+        """Whether the store's servers are a fixed list in the application's code, as opposed
+        to a list kept on an engine.
+        """
         return self.store.startswith(_STATIC) and not self.in_cell
 
     def command(self, verb: str, *options: str) -> str:
-        """Return the ``holdfast store`` command that does something with this store, for messages."""
+        """Return the command line ``holdfast store VERB`` for this store, with the given ``options``, to
+        suggest in error messages.
+        """
         listed: list[str] = []
         if self.is_static:
-            usual = {"replicas": 3, "write": 2, "read": 2}  # what the command assumes
+            usual = {"replicas": 3, "write": 2, "read": 2}  # the defaults of the `holdfast store` command
             numbers = {field: getattr(self, field) for field in usual}
             listed = ["--node URL …", *(f"--{field} {n}" for field, n in numbers.items() if n != usual[field])]
         return " ".join(("holdfast store", verb, self.name, *options, *listed))
@@ -164,13 +171,15 @@ class StoreMap:
         return hash_key(key) % self.partitions
 
     def sets(self, partition: int) -> Sets:
-        """Return the servers that keep the data of a partition."""
-        # There is one set, or two while the partition moves: its old and its new nodes.
+        """Return the replica sets of ``partition``: the groups of servers that keep its data."""
+        # The result has one set of servers, or two while the partition is being moved: its
+        # old servers and its new ones.
         return (self._placed.get(partition) or self._place(partition))[0]
 
     def spares(self, partition: int) -> tuple[str, ...]:
-        """Return the servers that keep writes for a partition while its own servers are unavailable."""
-        # If a node of the partition is unavailable, a spare node keeps its writes.
+        """Return the fallback servers for ``partition``, which hold its writes while its
+        regular servers are unavailable.
+        """
         return (self._placed.get(partition) or self._place(partition))[1]
 
     def _place(self, partition: int) -> tuple[Sets, tuple[str, ...]]:
@@ -193,24 +202,32 @@ class StoreMap:
             self.__dict__["_made"] = made = (old, old if self.after is None else placement_of(self.after))
             return made
 
-    # -- changes
+    # The following methods return updated copies of this map, for the stages of a change of the store's servers.
 
     def begun(self, after: Servers) -> StoreMap:
-        """Return the list of servers to use while the store's data move to new ones.
+        """Return a copy of this store map in which a move to the servers ``after`` has begun. It lists both
+        the old and the new servers.
 
-        Raise `Misuse` if another change is not complete yet.
+        Raise `Misuse` if an earlier change of servers is not complete yet.
         """
         if self.after is not None:
             finish = self.command("apply")
-            raise Misuse(f"the nodes of the store {self.name!r} are changing already: finish that first ({finish})")
+            raise Misuse(
+                f"the nodes of the store {self.name!r} are changing already: finish that change first, by running "
+                f"{finish}"
+            )
         return replace(self, epoch=self.epoch + 1, after=after)
 
     def with_done(self, partitions: Iterable[int]) -> StoreMap:
-        """Return a copy of the store map which says that the data of these partitions have moved."""
+        """Return a copy of this store map (the layout of keys on servers) with these
+        partitions marked as fully moved.
+        """
         return replace(self, done=self.done.union(partitions))
 
     def finished(self) -> StoreMap:
-        """Return the list of servers to use after all data of the store have moved to the new ones."""
+        """Return the store map (list of servers) that applies once the ongoing change of servers is
+        complete and all data has moved.
+        """
         if self.after is None:
             return self
         return replace(self, epoch=self.epoch + 1, nodes=self.after, after=None, done=frozenset())
@@ -228,12 +245,13 @@ class StoreMap:
                 name: Server(urls.get(name, server.url), server.weight, server.zone) for name, server in servers.items()
             }
 
-        # Clients of a list in code have no place where they could look up a later epoch.
+        # The epoch is the version of the server list. It is not raised for a list that is fixed in the application's
+        # code, because its clients have nowhere to load a newer version from.
         epoch = self.epoch if self.is_static else self.epoch + 1
         after = None if self.after is None else changed(self.after)
         return replace(self, epoch=epoch, nodes=changed(self.nodes), after=after)
 
-    # -- the stored form
+    # The following methods convert the list of the store's servers to and from the JSON in which it is stored.
 
     def to_bytes(self) -> bytes:
         """Return the list of the store's servers as JSON."""
@@ -257,7 +275,7 @@ class StoreMap:
         try:
             data = json.loads(value)
             if is_whole(data["layout"]) and data["layout"] > LAYOUT:
-                raise other_layout("this store's map", data["layout"], LAYOUT)
+                raise other_layout("the store's saved map (its list of servers)", data["layout"], LAYOUT)
             after = _read(data["after"]) if "after" in data else None
             bits = int(data.get("done", "0"), 16)
             done = frozenset(number for number in range(bits.bit_length()) if bits >> number & 1)
@@ -266,7 +284,9 @@ class StoreMap:
         except (ValueError, TypeError, LookupError, AttributeError) as wrong:
             if isinstance(wrong, Misuse):
                 raise
-            raise Misuse(f"the stored map of the store cannot be read: {wrong}") from None
+            raise Misuse(
+                f"the stored map of the store (its list of nodes and its settings) cannot be read: {wrong}"
+            ) from None
 
 
 _STATIC = "static-"
@@ -276,7 +296,6 @@ _PLAIN = ("name", "store", "replicas", "write", "read", "partitions", "epoch")
 @hide_variables
 def servers_of(nodes: Iterable[str] | Mapping[str, str | Server]) -> dict[str, Server]:
     """Return the servers of a store as a dict by name. A server without a name is named after its host and port."""
-    # A node that is given by its URL alone is named after its host and port.
     if isinstance(nodes, str | bytes):
         raise Misuse("nodes must be a list of URLs, or a mapping of names to URLs, not one URL: put it into brackets")
     if isinstance(nodes, Mapping):
@@ -291,7 +310,10 @@ def servers_of(nodes: Iterable[str] | Mapping[str, str | Server]) -> dict[str, S
     for url in nodes:
         name = ":".join(map(str, address(url)))
         if name in servers:
-            raise Misuse(f"the server {name} is there twice; for more data give it a weight: Server(url, weight=2)")
+            raise Misuse(
+                f"the server {name} is listed twice; list it once, and give it a weight if it should keep more "
+                "data: Server(url, weight=2)"
+            )
         servers[name] = Server(url)
     return servers
 
@@ -305,7 +327,7 @@ def placement_of(servers: Servers) -> Rendezvous:
 
 def address(url: object) -> tuple[str, ...]:
     """Return the host and port in a node's URL, or the path of its file or socket. Raise `Misuse` for any other URL."""
-    # The number of a Redis database is left out: the databases of one server fail together, so they are one node.
+    # The Redis database number is ignored. All databases of one server fail together, so they count as the same node.
     if not isinstance(url, str):
         raise Misuse(f"a node's URL must be text, not {type(url).__name__}")
     scheme = url.partition("://")[0]
@@ -314,12 +336,14 @@ def address(url: object) -> tuple[str, ...]:
         host, port = parts.hostname, parts.port
     except ValueError:
         raise Misuse(
-            f"{SecretUrl(url)!r} is no URL: its host or port is not valid; in a password write / ? # @ : , as "
-            "%2F %3F %23 %40 %3A %2C"
+            f"{SecretUrl(url)!r} is not a valid URL: its host or port is not valid; in a password write / ? # "
+            "@ : , as %2F %3F %23 %40 %3A %2C"
         ) from None
     if "://" not in url or scheme not in SCHEMES:
         known = ", ".join(f"{scheme}://" for scheme in SCHEMES)
-        raise Misuse(f"{SecretUrl(url)!r} cannot be a node of a store: give the URL of one server, with {known}")
+        raise Misuse(
+            f"{SecretUrl(url)!r} cannot be a node of a store: give the URL of one server, beginning with one of {known}"
+        )
     if scheme in ("unix", "sqlite"):
         return (os.path.abspath(parts.path),)
     return host or "localhost", str(port or 6379)
@@ -330,7 +354,8 @@ def _check_servers(servers: Servers, replicas: int) -> None:
     if len(kept) < replicas:
         listed = f": {', '.join(kept)}" if kept else ""
         raise Misuse(
-            f"{shown(replicas)} replicas need at least {shown(replicas)} nodes that keep data, not {len(kept)}{listed}"
+            f"{shown(replicas)} replicas need at least {shown(replicas)} nodes that keep data, but the store "
+            f"has only {len(kept)}{listed}"
         )
     _check_addresses(servers)
 
@@ -343,13 +368,14 @@ def _check_addresses(servers: Servers, advice: str = "") -> None:
         if other != name:
             where = ":".join(address(server.url))
             raise Misuse(
-                f"{other!r} and {name!r} are one server, {where}: each node has to be a server of its own{advice}"
+                f"the nodes {other!r} and {name!r} are one server, since both URLs lead to {where}: each node "
+                f"of a store must be a separate server{advice}"
             )
 
 
 def _check_whole(what: str, given: object, least: int, most: int) -> None:
     if not is_whole(given) or not least <= given <= most:
-        raise Misuse(f"{what} must be a whole number from {least} to {most}, not {shown(given)}")
+        raise Misuse(f"{what} must be a whole number from {least} to {most} inclusive, not {shown(given)}")
 
 
 def _read(nodes: Mapping[str, Any]) -> dict[str, Server]:

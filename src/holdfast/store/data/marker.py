@@ -55,14 +55,17 @@ class NodeMarker(NamedTuple):
     """
 
     def pack(self) -> bytes:
-        """Encode the state of a server as bytes, as the server stores it."""
+        """Serialize this marker (the record of which store a server belongs to, and whether its data is complete) to
+        the bytes that the server stores.
+        """
         text = f"{self.store} {self.epoch} {self.state} {self.incarnation} {self.run_id} {self.compared_ms}"
         return b" ".join((LAYOUT, text.encode()))
 
     def belongs_to(self, node: str) -> bool:
-        """Return whether this state belongs to the server with this name.
+        """Return whether this marker (the status record that a server keeps about itself) was written for
+        the server named ``node``.
 
-        If it does not, two URLs in the store's list lead to the same server.
+        If it was not, two URLs in the store's list of servers lead to the same server.
         """
         return self.incarnation.startswith(_prefix(node))
 
@@ -87,9 +90,11 @@ STALE = "stale"
 
 
 def new_incarnation(node: str, began_as: str, random_id: str) -> str:
-    """Return a new ID for the data of a server that begins without any."""
-    # A node gets a new ID each time it loses its data. `began_as` is the reason: `NEW` (a new server), `RETURNED` (it
-    # lost its data) or `STALE` (its data were too old).
+    """Return a new incarnation ID for a store's server that starts out empty. The ID lets clients
+    detect a later loss of its data.
+    """
+    # `began_as` says why the server is empty: `NEW` (it is a new server), `RETURNED` (it lost its data) or `STALE` (its
+    # data was too old to keep).
     return f"{_prefix(node)}{began_as}-{random_id}"
 
 
@@ -107,8 +112,12 @@ def _prefix(node: str) -> str:
 
 
 def unpack(data: bytes) -> NodeMarker:
-    """Parse the state that a server has stored. Raise `Misuse` if another release of holdfast wrote it."""
+    """Parse a `NodeMarker`, the status record that each server of a store keeps about itself. Raise `Misuse` if another
+    release of holdfast wrote it in a different format.
+    """
     if not data.startswith(LAYOUT + b" "):
-        raise other_layout("a node of this store", data.partition(b" ")[0].decode(errors="replace"), int(LAYOUT))
+        raise other_layout(
+            "the data on a node of this store", data.partition(b" ")[0].decode(errors="replace"), int(LAYOUT)
+        )
     _, store, epoch, state, incarnation, run_id, compared_ms = data.decode().split(" ")
     return NodeMarker(store, int(epoch), state, incarnation, run_id, int(compared_ms))

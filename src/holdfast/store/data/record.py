@@ -19,7 +19,9 @@ from ...errors import Misuse, other_layout
 
 LAYOUT = 1
 
-_HEAD = struct.Struct(">BB4Q")  # the fields: layout, flags, token, counter, writer, expires_ms
+# A stored record begins with its format version, its flags, the write's version (token, counter, writer)
+# and its expiry time in ms.
+_HEAD = struct.Struct(">BB4Q")
 _FENCE = struct.Struct(">3Q")
 _DELETED, _FENCED = 1, 2
 _PLAIN = bytes([LAYOUT, 0])
@@ -46,7 +48,10 @@ NONE = WriteStamp(0, 0, 0)
 
 
 class Record(NamedTuple):
-    """What a server stores for one key: the value, its version, and the lowest version that it still accepts."""
+    """What a server of the key-value store keeps for one key: the value, its version stamp, its expiry, and a fence.
+
+    The fence is the lowest version stamp that the server still accepts for a write of the key.
+    """
 
     stamp: WriteStamp
     """`NONE` if the key was never written."""
@@ -61,15 +66,19 @@ class Record(NamedTuple):
 
     @property
     def highest(self) -> WriteStamp:
-        """The highest version of the key that was written or promised."""
+        """The highest version stamp in this record: either the stamp of its value, or its fence (the lowest stamp that
+        the server still accepts for a write).
+        """
         return max(self.stamp, self.fence)
 
     def value_at(self, now_ms: int) -> bytes | None:
-        """Return the value in the record, or None if it was deleted or has expired."""
+        """Return this record's value as of the time ``now_ms``, or None if the value was
+        deleted or has expired by then.
+        """
         return None if self.expires_ms and self.expires_ms <= now_ms else self.value
 
     def without_value(self) -> Record:
-        """Return a copy of the record with an empty value."""
+        """Return a copy of this record of a key, with its value replaced by empty bytes."""
         # A tombstone (the record of a deleted key) is returned unchanged.
         return self if self.value is None else self._replace(value=b"")
 
@@ -81,32 +90,37 @@ class Record(NamedTuple):
         return max(self.expires_ms, now_ms) + GRACE_MS
 
     def is_overdue(self, now_ms: int) -> bool:
-        """Return whether the servers may delete the record now."""
+        """Return whether this record expired at least `GRACE_MS` before ``now_ms``, so that
+        the servers may delete it.
+        """
         return 0 < self.expires_ms <= now_ms - GRACE_MS
 
     def pack(self) -> bytes:
-        """Encode the record for storage."""
+        """Serialize this record (a key's value, version stamp and expiry time) to the bytes that a server stores."""
         flags = (_DELETED if self.value is None else 0) | (_FENCED if self.fence != NONE else 0)
         head = _HEAD.pack(LAYOUT, flags, *self.stamp, self.expires_ms)
         return b"".join((head, _FENCE.pack(*self.fence) if flags & _FENCED else b"", self.value or b""))
 
 
 class RecordKey(NamedTuple):
-    """A key and the number of its partition."""
+    """A key of the key-value store, together with the number of the partition that it hashes to."""
 
     partition: int
     key: bytes
 
 
 def stored_key(key: RecordKey) -> bytes:
-    """Return the name under which a server stores the value of a key."""
+    """Return the form of ``key`` that is used on a server: its partition number in hex, a colon, and the key itself."""
     return b"%04x:%b" % key
 
 
 def record_key(stored: bytes) -> RecordKey:
-    """Split the name of a stored record into the partition and the key."""
+    """Parse the key under which a server stores a record into the record's partition number and the user's key."""
     if stored[4:5] != b":":
-        raise Misuse(f"the node has a key that another release of holdfast stored: {stored[:40]!r}")
+        raise Misuse(
+            "a node of the store has a key that another release of holdfast stored, in a format that this "
+            f"release cannot read: {stored[:40]!r}"
+        )
     return RecordKey(int(stored[:4], 16), stored[5:])
 
 
@@ -132,7 +146,9 @@ _NEVER = bytes(8)
 
 
 def unpack_value(data: bytes | None, now_ms: int) -> bytes | None:
-    """Return the value of a stored record, or None if there is none or it has expired."""
+    """Extract the value from ``data``, a serialized record of the key-value store. Return None if there is no value, or
+    if it has expired by the time ``now_ms``.
+    """
     if not data:
         return None
     if data.startswith(_PLAIN) and data.startswith(_NEVER, 26):
@@ -146,11 +162,13 @@ def raise_other_layout(data: bytes) -> NoReturn:
 
 
 def highest_stamp(records: Iterable[Record], least: WriteStamp = NONE) -> WriteStamp:
-    """Return the highest version in several records of a key."""
+    """Return the highest version stamp that any of these copies of a key has written or
+    promised, but at least ``least``.
+    """
     return max(least, *[record.highest for record in records])
 
 
-# -- the rules by which a node accepts writes
+# The following constants and functions define when a node of the store accepts a write.
 
 KEPT = "kept"
 """The node has the write now, or had it already because the request was repeated."""
@@ -163,10 +181,12 @@ it never will."""
 
 
 def accept(stored: Record, new: Record) -> tuple[str, Record]:
-    """Decide whether a server accepts a write, by the record that it has for the key."""
-    # Return the outcome, and the record that the node has afterwards. The outcome is `KEPT` if the node has the write
-    # now, or had it already; `FENCED` if it refuses the write, since its stamp is below the fence; and `NEWER` if it
-    # has a later write.
+    """Decide whether a server of the key-value store accepts the write ``new``. ``stored`` is the record that the
+    server currently has for the same key.
+    """
+    # Return the outcome, and the record that the server has afterwards. `KEPT` means that the server now has the write,
+    # or had it already. `FENCED` means that it refuses the write, whose version is below the lowest that it still
+    # accepts for this key (the fence). `NEWER` means that it already has a later write.
     if new.stamp == stored.stamp:
         return KEPT, stored._replace(fence=max(stored.fence, new.fence))
     if new.stamp < stored.fence:
@@ -177,10 +197,12 @@ def accept(stored: Record, new: Record) -> tuple[str, Record]:
 
 
 def promise(stored: Record, fence: WriteStamp) -> tuple[str, Record]:
-    """Decide whether a server agrees to refuse writes with older versions."""
-    # `stored` is the node's record of the key. Return the outcome, and the record that the node has afterwards. The
-    # outcome is `KEPT` if the node agrees, or did so before; `FENCED` if it already has a later write or a higher
-    # fence.
+    """Decide whether a server promises to refuse all writes of a key whose version stamp is lower than ``fence``,
+    as in Paxos's prepare phase.
+    """
+    # `stored` is the server's current record of the key. The result is an outcome and the updated record. The outcome
+    # is `KEPT` if the server makes the promise or has already made it. It is `FENCED` if the server already has a later
+    # write, or has promised a higher version stamp.
     if fence == stored.fence and stored.stamp <= fence:
         return KEPT, stored
     if fence <= stored.highest:

@@ -23,7 +23,7 @@ class RequestOrigin(NamedTuple):
     epoch: int
 
 
-# -- reads and writes of records
+# The following classes are the requests that read and write stored values, and their replies.
 
 
 class ReadRecords(NamedTuple):
@@ -36,24 +36,28 @@ class ReadRecords(NamedTuple):
 class RecordsReply(NamedTuple):
     """The reply of a server to a request for the values of some keys."""
 
-    # `marker` contains the node's state as bytes; None if the node is new or has lost its data.
+    # `marker` is the encoded status record that each node keeps about itself, such as whether its data is complete. It
+    # is None if the node is new or has lost its data.
 
     marker: bytes | None
     records: Sequence[Record]
 
 
 class ReadValues(NamedTuple):
-    """A request to a server for the values of many keys, whose reply is parsed later to save time."""
+    """A bulk read request to one server of the store. To save time, the records in its reply are left
+    unparsed until they are needed.
+    """
 
-    # `keys` are pairs of a partition and a key.
+    # Each item of `keys` is a tuple of the key's partition number and the key itself.
 
     keys: Sequence[tuple[int, bytes]]
 
 
 class ValuesReply(NamedTuple):
-    """The reply of a server to a request for the values of many keys, without parsing."""
+    """A server's reply to a read of many keys, with the stored records still as raw bytes."""
 
-    # `marker` contains the node's state as bytes; None if the node is new or has lost its data.
+    # `marker` is the raw status record that the server keeps about itself, or None if the server
+    # is new or has lost its data.
 
     marker: bytes | None
     records: Sequence[bytes | None]
@@ -62,7 +66,8 @@ class ValuesReply(NamedTuple):
 class WriteRecords(NamedTuple):
     """A request to a server to write the values of some keys."""
 
-    # Without records, the request only tells the node that the list of the store's nodes has changed.
+    # If `records` is empty, the request writes no values, and only tells the server that the store's
+    # list of servers has changed.
 
     origin: RequestOrigin
     records: Sequence[tuple[RecordKey, Record]]
@@ -71,9 +76,9 @@ class WriteRecords(NamedTuple):
 class WriteReply(NamedTuple):
     """The reply of a server to a request to write values: which of them it has stored."""
 
-    # `state` is the node's state. `outcomes` says for each record whether the node has stored it (`KEPT`), has a later
-    # one (`NEWER`), or refused it (`FENCED`). `highest` contains the highest stamp that the node has for each key whose
-    # record it did not store; None for the others.
+    # `state` is the server's own state, such as SERVING. `outcomes` says for each value whether the server stored it
+    # (`KEPT`), already has a newer one (`NEWER`), or refused it as outdated (`FENCED`). For each value that was not
+    # stored, `highest` has the highest version stamp that the server has for its key; for the others it has None.
 
     state: str
     outcomes: Sequence[str]
@@ -81,7 +86,9 @@ class WriteReply(NamedTuple):
 
 
 class RaiseFence(NamedTuple):
-    """A request to a server to refuse later writes to a key that have an older version."""
+    """A request that tells a store's server to refuse, from now on, any write to ``key`` with a version
+    stamp lower than ``fence``.
+    """
 
     origin: RequestOrigin
     key: RecordKey
@@ -89,9 +96,12 @@ class RaiseFence(NamedTuple):
 
 
 class FenceReply(NamedTuple):
-    """The reply of a server to a request to refuse older writes to a key."""
+    """A server's reply to `RaiseFence`, the request to reject all further writes of a key that are
+    older than a given version.
+    """
 
-    # If the node did not agree, the outcome is `FENCED`, and the value of the record is left out.
+    # If the server refused the request because it has seen a newer version, `outcome` is `FENCED`, and
+    # `record` comes without its value.
 
     state: str
     outcome: str
@@ -99,10 +109,11 @@ class FenceReply(NamedTuple):
 
 
 class TakeTurn(NamedTuple):
-    """A request to let one client at a time change a key, in the order in which they came.
+    """A request to a server for this client's turn to update a key. Clients get their turns one at a
+    time, in order of arrival.
 
-    The reply is the number of clients ahead of ``client``: with 0 it is its turn, for ``for_ms`` milliseconds at most.
-    Otherwise ``client`` has to ask again within ``wait_ms``, or it loses its place in the queue.
+    The reply is the number of clients ahead of ``client``. If it is 0, the client has its turn, for at most ``for_ms``
+    milliseconds. Otherwise it has to ask again within ``wait_ms`` milliseconds, or it loses its place in the queue.
     """
 
     key: RecordKey
@@ -116,7 +127,10 @@ MOST_TURNS = 32
 
 
 class EndTurn(NamedTuple):
-    """A request to remove ``client`` from the queue for a key. The reply says whether it was its turn."""
+    """A request that removes ``client`` from a server's queue of clients that take turns to update ``key``.
+
+    The reply says whether that client was first in the queue.
+    """
 
     key: RecordKey
     client: int
@@ -125,7 +139,8 @@ class EndTurn(NamedTuple):
 class StoreHints(NamedTuple):
     """A request to a server to keep writes for another server that is unavailable, and to deliver them later."""
 
-    # The reply is the number of records that were kept, since a node keeps only a limited number.
+    # The server replies with the number of writes that it has kept. That may be fewer than were sent, since it
+    # keeps only a limited number.
 
     origin: RequestOrigin
     node: str
@@ -136,27 +151,30 @@ MOST_HINTS = 10_000
 """The most writes that one node keeps for another one. Further writes are found when replicas are compared."""
 
 
-# -- maintenance
+# The following requests and replies are used to check and repair the nodes of a store.
 
 
 class ProbeNode(NamedTuple):
-    """A request to a server for its state, such as whether it has all its data."""
+    """A health probe for one server of a store. It asks for the server's state, such as whether it has all its data."""
 
-    # `settings` is whether to ask for the eviction policy, too. That takes a Redis server as long as all the rest.
+    # `settings` says whether to ask for the eviction policy as well. That doubles the time that a Redis
+    # server spends on the probe.
 
     origin: RequestOrigin
     settings: bool = True
 
 
 class ProbeReply(NamedTuple):
-    """The reply of a server to a request for its state, such as whether it has all its data."""
+    """A store server's reply to a health probe, which shows for example whether it has all
+    its data and accepts writes.
+    """
 
-    # `marker` is what the node has stored about itself, as bytes. `hinted` names the unavailable nodes for which this
-    # node keeps writes. `now_ms` is the node's clock. `run_id` identifies the running server process, or is
-    # `marker.SYNCED`. `refuses` is the server's error message if it accepts no writes now, else empty. `up_ms` is how
-    # long the server has been running; None if that is unknown, or if the node has a marker. `evicts` is the policy by
-    # which the server deletes keys when its memory is full, such as "allkeys-lru"; empty if it never does, or if the
-    # request did not ask for it.
+    # `marker` is the status record that the server stores about itself, still encoded. `hinted` names the unavailable
+    # servers for which it holds writes to deliver later (hinted handoff). `now_ms` is the time on its clock. `run_id`
+    # identifies its running process, or is the constant `SYNCED` if a restart loses no data. `refuses` is its error
+    # message if it currently rejects writes, and is otherwise empty. `up_ms` is its uptime, or None if that is unknown
+    # or `marker` is set. `evicts` is its eviction policy, such as "allkeys-lru". It is empty if the server never evicts
+    # keys, or if the probe did not ask.
 
     marker: bytes | None
     hinted: Sequence[str]
@@ -170,8 +188,8 @@ class ProbeReply(NamedTuple):
 class JoinStore(NamedTuple):
     """A request to a server to become part of a store."""
 
-    # If the server is a node already, nothing changes. But if it was restarted since then, and may have lost data, it
-    # joins again in the given `state`.
+    # If the server already belongs to the store, the request changes nothing, unless the server has restarted since it
+    # joined and may have lost data. In that case it joins again, in the given `state`.
 
     origin: RequestOrigin
     state: str
@@ -179,9 +197,13 @@ class JoinStore(NamedTuple):
 
 
 class ChangeState(NamedTuple):
-    """A request to change the stored state of a server, unless it has lost its data meanwhile."""
+    """A request that sets the state of a store's server, such as EMPTY or SERVING.
 
-    # The reply is True if the state was changed.
+    ``incarnation`` is the ID that the server's data had when the sender last looked. If the server has lost its data
+    since then, the ID differs and the request has no effect.
+    """
+
+    # The server replies True if it has changed its state.
 
     origin: RequestOrigin
     incarnation: str
@@ -208,7 +230,7 @@ class ScanRecords(NamedTuple):
 class ScanReply(NamedTuple):
     """One page of the keys and values on a server."""
 
-    # `cursor` is that of the next page; 0 after the last one.
+    # `cursor` is the value to pass to get the next page, or 0 if this is the last page.
 
     cursor: int
     records: Sequence[tuple[RecordKey, Record]]
@@ -227,8 +249,8 @@ class SumRecords(NamedTuple):
 class SumReply(NamedTuple):
     """The checksums of one page of a server's data, by partition."""
 
-    # The checksum of a whole partition is the sum over all pages, modulo 2^48. `cursor` is that of the next page; 0
-    # after the last one.
+    # `sums` maps each partition to the checksum of its records in this page. Adding these over all pages, modulo 2^48,
+    # gives the partition's checksum. `cursor` points to the next page, and is 0 after the last one.
 
     cursor: int
     sums: dict[int, int]
@@ -245,7 +267,8 @@ class ReadHints(NamedTuple):
 class DropHints(NamedTuple):
     """A request to a server to delete writes that it kept for another server, after their delivery."""
 
-    # Records that were replaced by newer ones meanwhile are not deleted. The reply is the number of deleted records.
+    # `records` lists the key and version of each write to delete. If the server has received a newer write for a key
+    # meanwhile, that one is not deleted. The reply is the number of writes deleted.
 
     node: str
     records: Sequence[tuple[RecordKey, WriteStamp]]
@@ -254,7 +277,8 @@ class DropHints(NamedTuple):
 class DropRecords(NamedTuple):
     """A request to a server to delete data that have moved to other servers."""
 
-    # Records that were written again since are not deleted. The reply is the number of deleted records.
+    # `records` lists each key with the version to delete. A key that has since been written with a newer version is
+    # kept. The reply is the number of deleted records.
 
     origin: RequestOrigin
     records: Sequence[tuple[RecordKey, WriteStamp]]
@@ -282,8 +306,9 @@ NodeRequest = (
 class NodeRefusal(NamedTuple):
     """The reply of a server that refuses a request, for example because it belongs to another store."""
 
-    # `why` is `UNKNOWN_NODE` (the server is no node of a store), `FOREIGN` (it belongs to another store, which `said`
-    # names) or `LATER` (it knows a newer store map, whose epoch is `said`).
+    # `why` gives the reason. `UNKNOWN_NODE` means that the server is not part of any store. `FOREIGN` means that it
+    # belongs to another store, and `said` is that store's id. `LATER` means that it knows a newer list of the store's
+    # servers, and `said` is that list's version number.
 
     why: str
     said: str = ""
@@ -297,7 +322,8 @@ LATER = "later"
 """The node knows a newer list of the store's nodes than the sender of the request."""
 
 
-# -- rounds
+# The following types describe the requests that a client sends to several of the store's nodes at the same time (a
+# "round"), and their answers.
 
 
 NodeRequests = Mapping[str, Sequence[NodeRequest]]
@@ -328,7 +354,7 @@ class Round(NamedTuple):
 class FetchNewMap(NamedTuple):
     """A request for the latest list of the store's servers."""
 
-    # The answer is still the old map if no newer one can be loaded.
+    # If no newer list can be loaded, the reply is the list that the client already has.
 
     epoch: int
 
@@ -341,8 +367,9 @@ same code runs in threads, on an event loop, and in the simulator."""
 class PackedRequest(NamedTuple):
     """A request to a server, encoded as Redis commands."""
 
-    # `bodies` contains the commands. `parse` turns the server's replies to them into the node's reply, or an error.
+    # `bodies` is the list of Redis commands. `parse` combines their replies into the result of the
+    # request, or into an error.
 
-    # ``parse`` raises `Misuse` if the data were written by another version of holdfast.
+    # If the server's data were written by an incompatible version of holdfast, ``parse`` raises `Misuse`.
     bodies: Sequence[Any]
     parse: Callable[[Sequence[Any]], Any]

@@ -53,10 +53,10 @@ def key_of(key: Key) -> bytes:
 def keys_of(keys: Iterable[K]) -> dict[K, bytes]:
     """Return a dict that maps each key to its bytes. Raise `Misuse` if a key is neither text nor bytes, or too long."""
     if isinstance(keys, str | bytes):
-        raise Misuse(f"keys must be a list of keys, not one key: [{keys[:80]!r}]")
+        raise Misuse(f"keys must be a list of keys, not one key: write [{keys[:80]!r}]")
     if not isinstance(keys, Iterable):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"keys must be a list of keys, not {shown(keys)}")
-    keys = list(keys)  # an iterator could not be read again below
+    keys = list(keys)  # `keys` may be an iterator, and the code below may have to go through it twice
     try:
         found = {key: key.encode() if isinstance(key, str) else key_of(key) for key in keys}
     except UnicodeEncodeError:
@@ -78,28 +78,38 @@ _TO_BYTES: dict[type, str] = {
 
 
 def prefix_of(prefix: Key) -> bytes:
-    """Return the beginning of keys as bytes. Raise `Misuse` if it is neither text nor bytes, or a pattern."""
+    """Validate a key prefix, and return it as bytes. Raise `Misuse` if it is neither text nor bytes, or if it is text
+    that ends with ``*`` like a glob pattern.
+    """
     if isinstance(prefix, str) and prefix.endswith("*"):
         raise Misuse(
-            f"this takes the beginning of keys, not a pattern: write {prefix.rstrip('*')!r}, or {prefix.encode()!r} if "
-            "the keys themselves have a star"
+            f"prefix must be the beginning of keys, not a pattern: write {prefix.rstrip('*')!r}, or "
+            f"{prefix.encode()!r} if the keys really contain a *"
         )
     if not isinstance(prefix, str | bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise Misuse(f"prefix is the beginning of keys, as 'user:', not {shown(prefix)}; leave it out for all keys")
+        raise Misuse(
+            f"prefix is the beginning of keys, so it must be str or bytes such as 'user:', not {shown(prefix)}; "
+            "omit it to match all keys"
+        )
     return key_of(prefix)
 
 
 def values_of(values: Mapping[K, bytes]) -> Mapping[K, bytes]:
-    """Raise `Misuse` if the argument is not a dict of values by key, else return it."""
+    """Return ``values``, the keys and values to write to a store, unchanged. Raise `Misuse` if it is not a mapping."""
     if not isinstance(values, Mapping):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"values must be a dict, as {{'user:7': b'Ada'}}, not {shown(values)}")
     return values
 
 
 def function_of(name: str, function: Callable[..., T]) -> Callable[..., T]:
-    """Raise `Misuse` if an argument is not a function, else return it."""
+    """Return ``function`` if it is callable, and raise `Misuse` otherwise. ``name`` is the argument's
+    name, for the error message.
+    """
     if not callable(function):
-        raise Misuse(f"{name} must be a function that returns the value, not {shown(function)}; set writes a value")
+        raise Misuse(
+            f"{name} must be a function that returns the value, not {shown(function)}; to write a fixed value, "
+            "call set()"
+        )
     return function
 
 
@@ -109,7 +119,10 @@ def value_of(value: bytes) -> bytes:
         how = _TO_BYTES.get(type(value), "serialize it first, for example by json.dumps(value).encode()")
         raise Misuse(f"a value must be bytes, not {type(value).__name__}: {how}")
     if len(value) > MOST_VALUE_BYTES:
-        raise Misuse(f"a value of {len(value)} bytes is too large: {MOST_VALUE_BYTES} at most; cut it into several")
+        raise Misuse(
+            f"a value of {len(value)} bytes is too large: the limit is {MOST_VALUE_BYTES} bytes; split it into "
+            "several values"
+        )
     return value
 
 
@@ -138,7 +151,10 @@ def whole_number(name: str, number: int) -> int:
 def number_in(key: bytes, value: bytes | None) -> int:
     """Return the number that a value contains as decimal text. Raise `Misuse` if it is not a number."""
     if value is None or not _NUMBER.fullmatch(value):
-        raise Misuse(f"the value of {shown(key)} is not a whole number as text, so nothing was added: {shown(value)}")
+        raise Misuse(
+            f"the value of {shown(key)} is not a whole number written in decimal digits, so nothing was added: "
+            f"{shown(value)}"
+        )
     return int(value)
 
 
@@ -155,22 +171,30 @@ _TOO_LARGE = 10**_MOST_DIGITS
 
 
 def stamp_of(version: tuple[int, int, int]) -> WriteStamp:
-    """Return the internal form of the version that a user passed to a conditional write."""
+    """Convert the ``version`` that a user passed to a conditional write into a `WriteStamp`, its internal form."""
     # Raise `Misuse` if it is invalid.
     is_one = isinstance(version, tuple) and len(version) == 3  # pyright: ignore[reportUnnecessaryIsInstance]
     if not is_one or not all(map(is_whole, version)):
-        raise Misuse(f"version is the version of an entry, or None if there must be no value, not {shown(version)}")
+        raise Misuse(
+            "version must be the version of an entry that was read, or None to require that the key has no "
+            f"value, not {shown(version)}"
+        )
     return WriteStamp(*version)
 
 
 def check_fill_options(lock: object, client_type: type, wait_s: float) -> None:
-    """Raise `Misuse` unless ``lock`` is None or a client of this type, and ``wait_s`` is a number of seconds."""
+    """Validate the ``lock`` and ``wait_s`` arguments of ``get_or_fill``, which computes a missing value under a lock.
+
+    Raise `Misuse` unless ``lock`` is None or an instance of ``client_type``, and ``wait_s`` is a
+    non-negative number of seconds.
+    """
     if lock is not None and not isinstance(lock, client_type):
         raise Misuse(
-            f"lock must be a client from holdfast.connect, or from aio.connect for an asyncio store, not {shown(lock)}"
+            "lock must be a client from holdfast.connect (or from aio.connect, for an asyncio store) on "
+            f"which the store can acquire locks, not {shown(lock)}"
         )
     if not isinstance(wait_s, int | float) or not wait_s >= 0:  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise Misuse(f"wait_s must be a number of seconds from 0, not {shown(wait_s)}")
+        raise Misuse(f"wait_s must be a number of seconds, 0 or more, not {shown(wait_s)}")
 
 
 def check_seconds(name: str, seconds: float) -> None:

@@ -21,11 +21,11 @@ EFFORT = 0.5
 
 
 class StoreAccess(Protocol):
-    """The methods of a store's client that the background maintenance uses."""
+    """The interface through which background maintenance, such as repair and rebalancing, uses a store's client."""
 
     @property
     def map(self) -> StoreMap:
-        """The latest list of the store's servers, which also says which of them keep a key."""
+        """The latest store map: the list of the store's servers, which also determines which of them keep each key."""
         ...
 
     @property
@@ -42,7 +42,9 @@ class StoreAccess(Protocol):
         ...
 
     async def execute(self, operation: Operation[T]) -> T:
-        """Run an operation on the store's servers, and return its result."""
+        """Run ``operation``, a generator that yields requests for the store's servers and is sent their
+        replies, and return its result.
+        """
         ...
 
     async def sleep(self, delay_s: float) -> None:
@@ -58,11 +60,16 @@ class StoreAccess(Protocol):
         ...
 
     def add_servers(self, servers: Servers) -> None:
-        """Also connect to these servers, until the client gets a new list of the store's servers."""
+        """Let the client connect to ``servers`` in addition to the store's current ones, until it next loads a new
+        list of the store's servers.
+        """
         ...
 
     def learn_time(self, times_ms: Mapping[str, int], took_s: float) -> None:
-        """Compare this machine's clock with the times that the store's servers have just reported."""
+        """Update the estimated offset between this machine's clock and the clocks of the store's servers.
+
+        ``times_ms`` maps each server to the time that it has just reported, in a request that took ``took_s`` seconds.
+        """
         ...
 
 
@@ -75,7 +82,9 @@ class RepairCounts:
     size: int = 0
 
     def add(self, page: CopyPage) -> None:
-        """Add the counts of one page of values."""
+        """Add the numbers of records examined, copies sent and bytes sent for one page of a server's data to
+        the totals of this repair.
+        """
         self.seen += page.seen
         self.sent += page.sent
         self.size += page.size
@@ -89,9 +98,12 @@ async def all_pages(
     effort: float,
     between: Callable[[], Awaitable[None]],
 ) -> None:
-    """Process all data of a server, page by page, with pauses between the pages."""
-    # `page` is called with each cursor, and returns the operation that processes this page. Pauses limit the work to a
-    # share of the time.
+    """Run a maintenance operation on all data of a server, one page of records at a time, and add up
+    its results in ``counts``.
+
+    After each page, await ``between()``, and pause to limit the load on the servers.
+    """
+    # `page(cursor)` returns the operation that processes the page of records starting at that cursor.
     cursor = 0
     while True:
         started = access.now()

@@ -11,8 +11,8 @@ def add_node(servers: Servers, name: str, server: Server) -> Servers:
     """Return the list of a store's servers with one more server."""
     if name in servers:
         raise Misuse(
-            f"there is a node {name!r} already; its URL is changed by set_urls (holdfast store set-url), its weight by "
-            "weights (--weight)"
+            f"there is a node {name!r} already in this store; to change its URL, use set_urls (holdfast store "
+            "set-url), and to change its weight, use weights (--weight)"
         )
     return {**servers, name: server}
 
@@ -46,9 +46,9 @@ def _known(servers: Servers, name: str) -> Server:
 
 
 def plan(map: StoreMap, after: Servers) -> Plan:
-    """Return which data must move if the list of the store's servers changes.
+    """Return a plan of the data that must move if the store's servers change from those in ``map`` to ``after``.
 
     Raise `Misuse` if the change is not possible.
     """
-    map.begun(after)  # raises `Misuse` if the change is not possible
+    map.begun(after)  # This call only validates the change: it raises `Misuse` if the change is not possible.
     return placement_of(map.nodes).plan(placement_of(after), keys=range(map.partitions), replicas=map.replicas)

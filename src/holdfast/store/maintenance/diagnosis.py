@@ -75,7 +75,7 @@ OVERDUE = "overdue"
 
 
 class NodeNeed(NamedTuple):
-    """A maintenance step that a store needs, such as copying data to a server that lost them."""
+    """One maintenance action that a store needs, such as refilling a server that has lost its data."""
 
     what: str
     """The kind of step, such as `FILL`."""
@@ -87,7 +87,9 @@ class NodeNeed(NamedTuple):
 
 
 class Diagnosis(NamedTuple):
-    """The result of a check of a store's servers: the state of each, and the maintenance that they need."""
+    """The result of a health check of a replicated store's servers: the state of each, and the repairs or other
+    maintenance that they need.
+    """
 
     needs: list[NodeNeed]
     markers: dict[str, NodeMarker]
@@ -125,15 +127,16 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
     served = served_before([*markers.values(), *restarted.values()], history)
     young = 0
     if map.is_static and map.strict and not served:
-        # A new store must not begin on servers that evict its values. One that is in use goes on, with a warning.
+        # Refuse to create a new store on servers whose eviction policy may delete its values. A store that is already
+        # in use keeps running, with a warning.
         evicting = {name: why for name in (*markers, *blank) if (why := eviction_trouble(replies[name], strict=True))}
         markers = {name: marker for name, marker in markers.items() if name not in evicting}
         unusable |= evicting
     if map.is_static and not markers and not served:
         young = 0 if unusable else young_ms(map, replies)
         if young or unusable or (map.strict and len(replies) < len(map.servers)):
-            # The list of servers may be wrong. If an empty server joined now, it could not join with the corrected
-            # list.
+            # The configured list of servers may be wrong, so do not let any empty server join the store yet. A server
+            # that had joined would later refuse clients that use a corrected list.
             blank.clear()
     needs += [NodeNeed(JOIN, name, begins_as(map, served)) for name in blank]
     needs += [NodeNeed(FORGOT, name, markers.pop(name).incarnation) for name in taken_for_new(map, markers, history)]
@@ -162,7 +165,9 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
 def _missed_writes(
     replies: Mapping[str, ProbeReply], markers: Mapping[str, NodeMarker], ages: Mapping[str, int], history: NodeHistory
 ) -> Iterator[NodeNeed]:
-    """Find the servers of a store that have missed writes without noticing it."""
+    """Yield a maintenance action for each server that reports itself as up to date, but is
+    known to have missed writes.
+    """
     others_accept = not all(reply.refuses for reply in replies.values())
     for name, marker in markers.items():
         refuses = replies[name].refuses
@@ -173,7 +178,9 @@ def _missed_writes(
 
 
 def _all_new(map: StoreMap, markers: Mapping[str, NodeMarker]) -> bool:
-    """Return whether all servers of the store are new and never had data."""
+    """Return whether every server of the store has joined as a new, empty server, according to the states
+    (``markers``) that they report.
+    """
     new = [name for name, marker in markers.items() if marker.state == EMPTY and marker.began_as == NEW]
     return len(new) == len(map.servers)
 
@@ -185,9 +192,13 @@ def _empty_nodes(markers: Mapping[str, NodeMarker]) -> Iterator[NodeNeed]:
 
 
 def _too_old(map: StoreMap, name: str, age_ms: int, ages: Mapping[str, int], markers: Mapping[str, NodeMarker]) -> bool:
-    """Return whether the data of a server are so old that they must be replaced by copies from other servers."""
-    # That is so only if enough other nodes have all the data that this node should have. Otherwise its data may be the
-    # only copy.
+    """Return whether the server ``name``, last known to be up to date ``age_ms`` milliseconds ago, is so stale that its
+    data must be replaced by copies from other servers.
+
+    ``ages`` has that age for every server, and ``markers`` the state that each server has stored about itself.
+    """
+    # This node's stale data is replaced only if each of its partitions is also on enough nodes with fresher data.
+    # Otherwise this node may have the only copy of some keys.
     fresher = {other for other, marker in markers.items() if counts(marker) and age_ms - ages[other] > TOO_OLD_MS}
     if not fresher:
         return False
@@ -197,28 +208,37 @@ def _too_old(map: StoreMap, name: str, age_ms: int, ages: Mapping[str, int], mar
 
 
 def counts(marker: NodeMarker | None) -> bool:
-    """Return whether a server has all its data, so that its answers count."""
+    """Return whether a server's replies count towards a quorum. They do not if its status record ``marker`` is missing,
+    or says that the server has yet to be filled with data.
+    """
     return marker is not None and marker.state != EMPTY
 
 
-# -- which nodes have all data of a partition
+# The following functions decide which nodes together have all the data of a partition.
 
 
 def complete(map: StoreMap, names: tuple[str, ...], name: str, markers: Mapping[str, NodeMarker]) -> list[str] | None:
-    """Choose servers that together have all data of a partition. Return None if too few are available."""
-    # `names` are the nodes of the partition. The node `name`, which needs the data, is not chosen.
+    """Choose servers that together have every acknowledged write of a partition, as sources to copy it from.
+
+    Return None if too few are available.
+    """
+    # `names` are the servers that keep the partition. The server `name` needs the copy, so it
+    # is never chosen as a source.
     others = [other for other in names if other != name and counts(markers.get(other))]
     if not map.strict:
-        return others  # a cache may lose writes, so the available nodes suffice
-    # At most ``replicas - write`` nodes lack a confirmed write, so among one more than that, some node has it.
+        return others  # A store that is used as a cache may lose writes, so whichever nodes are available are enough.
+    # An acknowledged write has reached at least ``write`` of the ``replicas`` nodes. So any ``replicas - write + 1``
+    # nodes include one that has it.
     needed = map.replicas - map.write + 1
     return others[:needed] if len(others) >= needed else None
 
 
 def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[dict[int, list[str]], set[str]]:
-    """Return the partitions of which some servers have different data."""
-    # Also return the nodes that will have all their data after this repair. `sums` contains the checksums of each node
-    # that answered, by partition.
+    """Return the partitions whose replicas have different checksums and so need repair, each
+    with the nodes to compare.
+    """
+    # `sums` maps each node that answered to its checksums by partition. The function also returns a second value: the
+    # set of nodes whose data will be complete once the partitions are repaired.
     differing: dict[int, list[str]] = {}
     complete = set(sums)
     needed = map.replicas - map.write + 1 if map.strict else 1
@@ -233,9 +253,10 @@ def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[di
 
 
 def to_fill(map: StoreMap, name: str, markers: Mapping[str, NodeMarker]) -> dict[int, list[str]] | None:
-    """Choose the servers from which to copy the data that a server has lost.
+    """Choose the servers from which to restore the lost data of the server ``name``, and return them by partition.
 
-    Return None if too few servers are available.
+    ``markers`` has the state that each server has stored about itself. Return None if too few servers with
+    complete data are available.
     """
     sources: dict[int, list[str]] = {}
     for partition in range(map.partitions):

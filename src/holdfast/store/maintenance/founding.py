@@ -26,9 +26,9 @@ LATELY_S = 2 * SETTLE_S
 class NodeHistory(NamedTuple):
     """What a client remembers about the servers of a store from earlier checks."""
 
-    # `served` contains, for each node, the ID that it had when it last had its data; the ID changes when the node loses
-    # them. `lately` contains the nodes that had their data within the last `LATELY_S` seconds. `missed_ms` contains,
-    # for each node, how long ago it last missed a write.
+    # `served` maps each node to the ID that it reported when it was last seen with its data intact. A node gets a new
+    # ID whenever it loses its data. `lately` contains the nodes that had their data within the last `LATELY_S` seconds.
+    # `missed_ms` maps each node to the milliseconds since it last missed a write.
 
     served: Mapping[str, str]
     lately: Container[str]
@@ -39,8 +39,11 @@ NO_HISTORY = NodeHistory({}, (), {})
 
 
 def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: NodeHistory) -> list[str]:
-    """Return the servers that lost their data, and then wrongly joined the store as new ones."""
-    # That happens if a client that did not know the store has added them.
+    """Return the names of the servers that lost their data, and were then mistaken for brand-new servers
+    when they rejoined the store.
+    """
+    # The mistake is made by clients that have never seen the store before: they cannot tell a server that
+    # lost its data from a new one.
     if not (map.is_static and map.strict):
         return []
     served = history.served
@@ -52,15 +55,21 @@ def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: Nod
 
 
 def served_before(markers: Collection[NodeMarker], history: NodeHistory) -> bool:
-    """Return whether the store was in use before.
+    """Return whether the store has been in use before. If it has, an empty server has lost its data, and must
+    not be treated as a new one.
 
-    If so, a server without data is not a new one, but has lost its data.
+    The evidence is ``markers``, the status records that the servers keep about themselves, and ``history``, what this
+    client has seen of them earlier.
     """
     return bool(history.served) or any(marker.state != EMPTY or marker.began_as != NEW for marker in markers)
 
 
 def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
-    """Return how many more milliseconds these servers must run before they may become a new store."""
+    """Return how many milliseconds to wait before a new store may be initialized on these servers.
+
+    Servers that have only just started may belong to an existing store that lost its data, so a minimum uptime is
+    required. This applies only to a strictly consistent store with a fixed list of servers; otherwise the result is 0.
+    """
     if not (map.is_static and map.strict):
         return 0
     left = [FOUNDING_MS - reply.up_ms for reply in replies.values() if reply.up_ms is not None]
@@ -68,7 +77,9 @@ def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
 
 
 def begins_as(map: StoreMap, served: bool) -> str:
-    """Return whether a server without data is new, or has lost its data."""
-    # `served` says whether the store existed before. Servers of a cache always join as `NEW`, since a cache may begin
-    # again without data.
+    """Return the initial state for an empty server of a replicated store: `NEW` if it counts as a new server, or
+    `RETURNED` if it counts as one that has lost its data.
+    """
+    # `served` says whether the store has been in use before. If the store is only a cache (not `strict`), an empty
+    # server always counts as `NEW`, because a cache may start again without data.
     return RETURNED if served and map.strict else NEW

@@ -63,14 +63,18 @@ FOUNDING = ((JOIN, NEW), (FOUND, ""))
 
 
 class StoreMaintainer:
-    """The background maintenance of a store, which copies data to the servers that lack some."""
+    """A background worker that checks the servers of a replicated store, and copies data to
+    those that are missing some.
+    """
 
-    # `effort` is the share of the time that copying may take. `founds` says whether it may create a store on new
-    # servers.
+    # `effort` is the fraction of the time that may be spent on copying data. `founds` says whether this object may
+    # initialize a new store when it finds that the servers are new.
 
     def __init__(self, access: StoreAccess, *, effort: float = EFFORT, founds: bool = True) -> None:
         if not 0 < effort <= 1:
-            raise Misuse(f"effort must be a share of the time, above 0 and up to 1, not {effort!r}")
+            raise Misuse(
+                f"effort (the fraction of the time spent on copying data) must be above 0 and at most 1, not {effort!r}"
+            )
         self._access, self._effort, self._founds = access, effort, founds
         self.counts = RepairCounts()
         self.closing = self._runs = False
@@ -84,11 +88,14 @@ class StoreMaintainer:
         self._due: dict[NodeNeed, float] = {}
         self._tries: Counter[NodeNeed] = Counter()
         self._probed_at = 0.0
-        self._warnings: dict[str, str] = {}  # maps a node, or a subject, to the last warning about it
+        self._warnings: dict[str, str] = {}  # the last warning logged about each node or topic, to avoid repeats
 
     async def begin(self) -> None:
-        """Check all servers of the store, and carry out urgent maintenance."""
-        # New servers can become a store only when they have been running for some seconds. Wait for that.
+        """Run the store's first maintenance pass, when a client starts: probe all servers, and
+        do any work that is urgent.
+        """
+        # Empty servers are initialized as a new store only once they have been up for a few seconds. If they have only
+        # just started, wait and probe them again.
         await self.round()
         until = self._access.now() + 2 * SETTLE_S
         while self._founds and self.diagnosis.young_ms and self._access.now() < until:
@@ -120,10 +127,13 @@ class StoreMaintainer:
             await self._access.sleep(PROBE_S * (0.75 + self._access.random() / 2))
 
     async def round(self) -> None:
-        """Check all servers of the store once, and carry out due maintenance."""
+        """Run one round of background maintenance: probe all servers of the store, and carry out the tasks that are
+        due, such as refilling a server that lost its data.
+        """
         await self.probe()
         failed: set[NodeNeed] = set()
-        # A new node joins in one round, begins to serve in the next, and is seen serving in the third.
+        # A new node needs three passes of this loop: it joins the store in the first, begins to serve in the second,
+        # and is seen serving in the third.
         for _ in range(3):
             quick = [need for need in self.diagnosis.needs if need.what in AT_ONCE and need not in failed]
             if not quick:
@@ -140,7 +150,7 @@ class StoreMaintainer:
 
     async def probe(self) -> None:
         """Ask all servers of the store for their state, and decide which maintenance they need."""
-        # The result is stored in `diagnosis`.
+        # The maintenance that is needed is not returned, but stored in `self.diagnosis`.
         access, health = self._access, self._access.health
         asked_at = access.now()
         settings = self._memory.wants_settings(asked_at)
@@ -164,8 +174,10 @@ class StoreMaintainer:
         for name in diagnosis.markers:
             health.probe_answered(name)
         for need in diagnosis.needs:
-            if need.what in (DELIVER, MISSED):  # the node missed writes, and may not have recorded that yet
-                health.set_aside(need.node, 3 * PROBE_S)  # until the next check, even if that is late
+            if need.what in (DELIVER, MISSED):  # The node has missed writes, although it may not know that yet.
+                # Prefer other nodes for reads until the next health probe. Three probe intervals are long enough
+                # even if that probe is late.
+                health.set_aside(need.node, 3 * PROBE_S)
         for name in health.refusing.intersection(replies):
             if not replies[name].refuses:
                 health.accepted_write(name)
@@ -173,20 +185,25 @@ class StoreMaintainer:
             self._warn(name, f"node {name} {why}")
         for name in diagnosis.markers:
             if why := eviction_trouble(replies[name], strict=access.map.strict):
-                health.set_aside(name, 3 * PROBE_S)  # other nodes may still have what this one deletes
-                if self._founds:  # an administrator reads it in the status
+                # This node may evict keys when its memory is full, so prefer other nodes for reads.
+                health.set_aside(name, 3 * PROBE_S)
+                if self._founds:
+                    # Admin commands do not log this warning, because their status output already shows the problem.
                     self._warn(f"{name} evicts", f"node {name} {why}")
         due = self._due
         self._tries = Counter({need: tries for need, tries in self._tries.items() if need in diagnosis.needs})
         self._due = {need: due[need] if need in due else now + self._delay_s(need) for need in diagnosis.needs}
 
     def _delay_s(self, need: NodeNeed) -> float:
-        """Return a random delay for a maintenance step, so that clients rarely do it at the same time."""
-        # The time is random, and longer after each failed attempt.
+        """Return a random delay in seconds before the maintenance step ``need``, so that several clients rarely
+        perform the same step at once.
+        """
+        # The maximum delay doubles with each of the first four failed attempts.
         chance = self._access.random()
         if need.detail == OVERDUE:
             return chance * OVERDUE_S
-        # Clients may still count an answer from before the node lost its data, so wait before filling the node.
+        # Wait at least `SETTLE_S` before refilling a node that lost its data, because running operations may still
+        # count a reply that it gave before the loss.
         return (SETTLE_S if need.what == FILL else 0.0) + chance * MOST_DELAY_S * 2.0 ** min(self._tries[need], 4)
 
     async def _try(self, need: NodeNeed) -> bool:
@@ -195,7 +212,7 @@ class StoreMaintainer:
         except TROUBLE as trouble:
             name = self._access.map.name
             log.info(
-                "store %s: the step %r for %s failed, and will be tried again: %s",
+                "store %s: the maintenance step %r for %s failed, and will be tried again: %s",
                 name,
                 need.what,
                 need.node or "all nodes",
@@ -211,20 +228,31 @@ class StoreMaintainer:
             await access.refresh_map()
         elif need.what == JOIN:
             await join(access, map, name, need.detail)
-            log.info("store %s: node %s joins the store (%s)", store, name, need.detail)
+            log.info("store %s: node %s joins the store (%s); it has no data yet", store, name, need.detail)
         elif need.what == FOUND:
-            # Another thread can write as soon as the nodes serve. If they lose these data before the next check, this
-            # client must know already that there were some.
+            # This creates a new store. Remember its nodes as being in service before they are, because other threads
+            # may write to them at once. If the nodes then lost that data before the next health probe, this client
+            # would otherwise mistake them for new, empty servers.
             new = {name: marker._replace(state=SERVING) for name, marker in self.diagnosis.markers.items()}
             self._memory.remember(new, access.now())
             await serve_all(access, map, self.diagnosis.markers)
-            log.info("store %s: created on new servers", store)
+            log.info("store %s: initialized as a new store on servers that had no data", store)
         elif need.what == FORGOT:
             await begin_again(access, map, name, incarnation, RETURNED)
-            log.warning("store %s: node %s lost its data, and joined as if it were new: it will be filled", store, name)
+            log.warning(
+                "store %s: node %s lost its data, and joined as if it were new: its data will be copied back "
+                "from the other nodes",
+                store,
+                name,
+            )
         elif need.what == AGED:
             await begin_again(access, map, name, incarnation, STALE)
-            log.warning("store %s: node %s was out of touch for too long, so its data are replaced", store, name)
+            log.warning(
+                "store %s: node %s was out of touch with the other nodes for too long, so its data will be "
+                "discarded and copied from them again",
+                store,
+                name,
+            )
         elif need.what == MISSED:
             await fall_behind(access, map, name, incarnation)
         elif need.what == CLEAR:
@@ -237,9 +265,10 @@ class StoreMaintainer:
             await self.repair()
 
     async def fill_all(self, within_s: float) -> None:
-        """Run the maintenance until all servers of the store have their data.
+        """Run maintenance passes until every server of the store that lacks data has got it,
+        if the others can supply it.
 
-        Return after ``within_s`` seconds in any case.
+        Return after ``within_s`` seconds at the latest.
         """
         until = self._access.now() + within_s
         while self._access.now() < until and any(map(self._can_be_filled, self.diagnosis.needs)):
@@ -251,18 +280,22 @@ class StoreMaintainer:
             return to_fill(self._access.map, need.node, self.diagnosis.markers) is not None
         return need.what == CLEAR
 
-    # -- work that takes longer
+    # The following methods do the slow maintenance work, such as copying data between servers.
 
     async def _deliver(self, name: str, holder: str) -> None:
         """Send a server the writes that it missed, and that another server has kept for it."""
         map, marker = self._access.map, self.diagnosis.markers.get(name)
         if marker is not None and marker.state == SERVING:
-            # Other nodes may not have kept all writes that the node missed, so compare all its data.
+            # The writes that other nodes saved for this node may be incomplete. Mark it as behind, so that all its data
+            # is compared with the other replicas.
             await fall_behind(self._access, map, name, marker.incarnation)
         await self._pages(partial(deliver_page, map, holder, name))
 
     async def _clear(self, name: str, incarnation: str) -> None:
-        """Delete the outdated data of a server, so that they can be copied again from other servers."""
+        """Delete the outdated data of the server ``name``, so that it can be refilled from the other servers.
+
+        ``incarnation`` is the ID of the data to delete. Nothing happens if the server's data has another ID by now.
+        """
         access, map = self._access, self._access.map
         if not await claim(access, map, name, incarnation):
             return
@@ -276,9 +309,11 @@ class StoreMaintainer:
 
     async def _fill(self, name: str, incarnation: str) -> None:
         """Copy all data to a server that has lost them."""
-        # Then let the node serve again, unless it has lost data meanwhile.
+        # Afterwards the server is put back into service, unless it lost its data again during the copy.
         access, map, before = self._access, self._access.map, self.diagnosis
-        if before.ages.get(name, 0) <= CLAIMED_MS:  # another client is filling this node, or it did not answer just now
+        if before.ages.get(name, 0) <= CLAIMED_MS:
+            # Skip the node if another client has recently begun to copy data to it, or if it did
+            # not answer the last probe.
             return
         sources = to_fill(map, name, before.markers)
         if sources is None:
@@ -291,7 +326,7 @@ class StoreMaintainer:
             return
         if not await claim(access, map, name, incarnation):
             return
-        log.info("store %s: node %s is being filled", map.name, name)
+        log.info("store %s: node %s is being filled with data from the other nodes", map.name, name)
         job = CopyJob(map, sources, dict.fromkeys(sources, (name,)), access.random)
         await self._copy(job, partial(claim, access, map, name, incarnation))
         await self.probe()
@@ -300,9 +335,10 @@ class StoreMaintainer:
             or access.map.origin != map.origin
         ):
             raise Unavailable(
-                f"node {name} is not filled: another node lost its data, or the store's nodes were changed meanwhile"
+                f"node {name} is not filled with its data yet: during the copy, another node lost its data or "
+                "the store's nodes were changed"
             )
-        # The node's data are as old as the oldest data that were copied to it.
+        # The node that was just filled is only as up to date as the most outdated node that it copied from.
         oldest_ms = max((before.ages[source] for source in job.scanned), default=0)
         if await serve(access, map, name, incarnation, oldest_ms):
             log.info("store %s: node %s serves again", map.name, name)
@@ -340,8 +376,13 @@ class StoreMaintainer:
     async def _pages(
         self, page: Callable[[int], Operation[CopyPage]], renew_claim: Callable[[], Awaitable[bool]] | None = None
     ) -> None:
-        """Process all data of a server page by page, and check the other servers meanwhile."""
-        # While this client fills a node, `renew_claim` keeps other clients from filling the same node.
+        """Process all of a server's data, one page at a time. ``page(cursor)`` returns the
+        operation that processes one page.
+
+        Between pages, keep checking the state of the store's servers.
+        """
+        # While this client copies data to a node, it calls `renew_claim` regularly to keep other clients
+        # from starting the same copy.
         claimed_at = self._access.now()
 
         async def between() -> None:
@@ -353,7 +394,7 @@ class StoreMaintainer:
             if renew_claim is not None and self._access.now() - claimed_at > CLAIMED_MS / 3000:
                 claimed_at = self._access.now()
                 if not await renew_claim():
-                    raise Unavailable("the node lost its data again")
+                    raise Unavailable("the node lost its data again while it was being refilled from the other nodes")
 
         await all_pages(self._access, page, self.counts, effort=self._effort, between=between)
 
@@ -365,8 +406,11 @@ class StoreMaintainer:
 
 
 def same_incarnations(names: Iterable[str], before: Mapping[str, NodeMarker], after: Mapping[str, NodeMarker]) -> bool:
-    """Return whether these servers have kept their data since an earlier check."""
-    # `before` and `after` contain the states of the nodes then and now.
+    """Return whether each of the servers ``names`` has kept its data between two checks.
+
+    A server's incarnation is an id that changes whenever it loses its data.
+    """
+    # `before` and `after` map each server's name to the state that it reported at the earlier and at the later check.
     return all(
         name in before and name in after and before[name].incarnation == after[name].incarnation and counts(after[name])
         for name in names

@@ -27,11 +27,11 @@ the store yet."""
 
 
 class ChangeProgress(NamedTuple):
-    """How far the data of a store have moved to its new servers."""
+    """The progress of moving a store's data after its list of servers was changed."""
 
-    # `of` is the number of partitions that have to move, and `done` is how many of them have moved. `copies` is how
-    # many records were sent, and `size` their bytes; after a crash, some are sent and counted again. `began` is when
-    # the change began, and `at` when this report was made, both as Unix times.
+    # `of` is the number of partitions that have to move, and `done` is how many of them have moved. `copies` is the
+    # number of records sent, and `size` is their size in bytes; after a crash, some are sent and counted again. `began`
+    # is when the move began, and `at` is when this report was made, both as Unix times.
 
     done: int
     of: int
@@ -42,8 +42,10 @@ class ChangeProgress(NamedTuple):
 
 
 def turnstile_of(engine: Capabilities, name: str) -> Turnstile:
-    """Return the name of the lock that protects the list of a store's servers."""
-    # Raise `Unsupported` if the engine cannot store the list of nodes.
+    """Return the turnstile (the lock's queue on the engine) that guards changes to the server
+    list of the store ``name``.
+    """
+    # This check raises `Unsupported` if the engine has no cells (stored values), in which the server list is kept.
     cells.check_cell(engine, name)
     return Turnstile("store", check_name(name, "store's name"), 1, announces=engine.groups)
 
@@ -60,7 +62,9 @@ async def load(session: Session, name: str) -> StoreMap:
 
 
 def watch(session: Session, name: str) -> Watch[StoreMap]:
-    """Return an object that yields the list of a store's servers now, and after each change."""
+    """Return a `Watch` that yields the list of servers of the store ``name``, first as it is now
+    and then after each change.
+    """
     turnstile = turnstile_of(session.engine.capabilities, name)
 
     async def see() -> tuple[StoreMap, float]:
@@ -70,14 +74,16 @@ def watch(session: Session, name: str) -> Watch[StoreMap]:
 
 
 async def progress(session: Session, name: str) -> ChangeProgress | None:
-    """Return how far the latest change of a store's servers has come, or None if there was none."""
+    """Return the progress of the latest change to the servers of the store ``name``, or None if none is recorded."""
     address = turnstile_of(session.engine.capabilities, name).address
     data = (await cells.read(session, address, [_PROGRESS])).entries.get(_PROGRESS)
     return None if data is None else ChangeProgress(*json.loads(data))
 
 
 class MapCell:
-    """The stored list of a store's servers. Only the holder of the store's lock can change it."""
+    """A handle for changing a store's list of servers, which is saved on the lock engine. Only the holder of the
+    store's lock can change the list.
+    """
 
     def __init__(self, session: Session, lease: LeaseBase, opening: CellOpening, map: StoreMap | None) -> None:
         self._session, self._lease, self._opening = session, lease, opening
@@ -85,7 +91,8 @@ class MapCell:
 
     @classmethod
     async def open(cls, session: Session, name: str, timeout_s: float | None = 0.0) -> Self:
-        """Acquire the lock of a store, and read the list of its servers in order to change it.
+        """Acquire the lock that protects the server list of the key-value store ``name``, and return a handle for
+        reading and changing that list.
 
         Raise `AcquireTimeout` if another process holds the lock.
         """
@@ -107,31 +114,36 @@ class MapCell:
 
     @property
     def founded(self) -> bool:
-        """Whether the store exists, and clients may use it."""
+        """Whether the creation of the store has been completed, so that clients may use it."""
         return self._map is not None and self._map.epoch != BEGUN
 
     @property
     def store(self) -> str:
-        """The ID by which servers recognize their store, or an empty text if the store was never created."""
+        """The unique ID of the key-value store, which its servers use to tell it from other stores. It is empty if
+        the store was never created.
+        """
         return "" if self._map is None else self._map.store
 
     @property
     def map(self) -> StoreMap:
-        """The stored list of the store's servers. Raises `Misuse` if there is no store of this name."""
+        """The key-value store's saved list of servers. Raises `Misuse` if the store does not exist."""
         if self._map is None:
-            raise Misuse("there is no store of this name here; create it: holdfast store create NAME --node URL …")
+            raise Misuse(
+                "there is no store of this name on this engine; create it: holdfast store create NAME --node URL …"
+            )
         return self._map
 
     @hide_variables
     async def write(self, map: StoreMap, progress: ChangeProgress | None = None) -> None:
-        """Store the list of the store's servers.
+        """Save ``map``, the list of the store's servers, on the engine, along with the
+        ``progress`` of moving data, if any.
 
-        Raise `StaleToken` if another process has the lock by now.
+        Raises `StaleToken` if another process has since acquired the lock that guards the list.
         """
         data = None if progress is None else json.dumps(progress).encode()
         await cells.put(self._session, self._opening, map.to_bytes(), [Change(_PROGRESS, data)])
         self._map = map
 
     async def close(self) -> None:
-        """Release the store's lock."""
+        """Release the lock that gives this process the right to change the store's list of servers."""
         await self._session.release(self._lease._held_claim_state())  # pyright: ignore[reportPrivateUsage]

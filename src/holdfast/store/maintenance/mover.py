@@ -44,23 +44,31 @@ TROUBLE = (Unavailable, OutcomeUnknown)
 
 
 class MapStorage(Protocol):
-    """Reads and writes the list of a store's servers while it is being changed."""
+    """The interface through which the rebalancer loads and saves the list of a store's servers, and records how far it
+    has got in moving data between them.
+    """
 
     @property
     def map(self) -> StoreMap:
-        """The list of the store's servers, as it was last written."""
+        """The most recently saved store map, which lists the store's servers and the
+        partitions that each of them keeps.
+        """
         ...
 
     async def write(self, map: StoreMap, progress: ChangeProgress | None = None) -> None:
-        """Store the list of the store's servers, and the progress of its change."""
+        """Save ``map``, the list of the store's servers, along with the ``progress`` of
+        moving data to the new servers.
+        """
         ...
 
 
 class DataMover:
-    """A running change of a store's servers, which moves the data to the new ones."""
+    """A rebalancer that carries out a change to a store's list of servers, moving the data
+    while the store is in use.
+    """
 
-    # `effort` is the share of the time that copying may take. `on_progress` is called with the progress after each page
-    # of records.
+    # `effort` is the fraction of the elapsed time that may be spent on copying, from above 0 to 1. `on_progress` is
+    # called with the current progress after each page of records.
 
     def __init__(
         self,
@@ -73,7 +81,9 @@ class DataMover:
         on_progress: Callable[[ChangeProgress], object] | None = None,
     ) -> None:
         if not 0 < effort <= 1:
-            raise Misuse(f"effort must be a share of the time, above 0 and up to 1, not {effort!r}")
+            raise Misuse(
+                f"effort must be a share of the time to spend copying data, above 0 and at most 1, not {effort!r}"
+            )
         self._access, self._storage, self._wall = access, storage, wall
         self._effort, self._patience_s, self._on_progress = effort, patience_s, on_progress
         self.counts = RepairCounts()
@@ -82,12 +92,13 @@ class DataMover:
         self._began = wall()
         self._reported_at = access.now()
 
-    # -- the steps of a change
+    # The following methods are the steps of moving a store's data to a new list of servers.
 
     async def begin(self, after: Servers) -> None:
-        """Begin to move the store's data to a new list of servers.
+        """Begin to rebalance the store, so that its data moves to ``after``, the new list of servers.
 
-        Raise `Misuse` if the change is not possible, and `Unavailable` if a server that will get data does not answer.
+        Raise `Misuse` if the change is not possible, and `Unavailable` if a server that is to
+        receive data does not answer.
         """
         map = self._storage.map
         changed = map.begun(after)
@@ -97,10 +108,11 @@ class DataMover:
         await self._write(changed)
 
     async def carry_out(self) -> None:
-        """Move the data to the new servers, and complete the change.
+        """Finish the pending change of the store's list of servers by moving the data to the
+        servers that should have it.
 
-        Another process may have begun the change. Raise `Unavailable` if there is no progress. Then nothing is lost,
-        and the change can be continued later.
+        Another process may have begun the change. Raise `Unavailable` if the copying makes no progress. No data is lost
+        in that case, and the change can be continued later.
         """
         map = self._storage.map
         if not map.moving:
@@ -121,28 +133,37 @@ class DataMover:
             reply = replies.get(name)
             if reply is None:
                 raise Unavailable(
-                    f"node {name} does not answer, but has to take over data: start it, or plan without it"
+                    f"node {name} does not answer, but this change of the store's nodes would move data to "
+                    "it: start the node, or plan the change without it"
                 )
             if name not in map.nodes and map.strict and (why := eviction_trouble(reply, strict=True)):
-                raise Misuse(f"node {name} {why}")
+                raise Misuse(f"node {name} cannot be added to the store, because it {why}")
             marker = unpack(reply.marker) if reply.marker else None
             incarnation = new_incarnation(name, NEW if marker is None else RETURNED, random_id(self._access))
             if marker is None or (marker.run_id != reply.run_id and marker.store == map.store):
                 if name in map.nodes:
-                    raise Unavailable(f"node {name} lost its data: wait until it has been filled again")
+                    raise Unavailable(
+                        f"node {name} lost its data: wait until its data has been copied back from the other nodes"
+                    )
                 marker = unpack(await self._access.execute(send(name, JoinStore(map.origin, SERVING, incarnation))))
             if marker.store != map.store:
-                raise Misuse(f"node {name} {belongs_elsewhere(marker.store)}")
+                raise Misuse(f"cannot move data to node {name}, because it {belongs_elsewhere(marker.store)}")
             if not marker.belongs_to(name):
-                raise Misuse(f"node {name} is the server of a node with another name")
+                raise Misuse(
+                    f"node {name} is the server of a node with another name: two nodes of a store cannot "
+                    "share a server, so check its URL"
+                )
             await self._pages(partial(drop_page, map, name, partial(_keeps, map, name)))
             if name not in map.nodes:
                 change = ChangeState(map.origin, marker.incarnation, SERVING, incarnation, oldest_ms)
                 await self._access.execute(send(name, change))
 
     async def _announce_epoch(self, map: StoreMap) -> None:
-        """Tell the servers of the store that their list has changed, so that they refuse clients with the old one."""
-        # Clients with an older map can then neither read nor write. Raise `Unavailable` if too few nodes answer.
+        """Tell the store's servers the new version number (epoch) of the list of servers, so that they refuse clients
+        that still use an older list.
+        """
+        # Once enough servers know the new version, clients with an older list cannot reach a quorum for reads or
+        # writes. Raises `Unavailable` if too few servers answer.
         needed = map.replicas - min(map.write, map.read) + 1 if map.strict else 0
         sets = _old_sets(map)
         until = self._access.now() + self._patience_s
@@ -153,11 +174,16 @@ class DataMover:
                 return
             if self._access.now() > until:
                 silent = sorted({name for names in short for name in names if name not in informed})
-                raise Unavailable(f"too few nodes know the new epoch {map.epoch}: {', '.join(silent)} did not answer")
+                raise Unavailable(
+                    f"too few nodes know the new epoch {map.epoch} (the version of the store's node list), so "
+                    f"the change of nodes cannot continue: {', '.join(silent)} did not answer"
+                )
             await self._access.sleep(PAUSE_S)
 
     async def _move(self) -> None:
-        """Copy data until all partitions have moved to their new servers."""
+        """Keep copying data until every partition of the store has moved to its new servers. Raise `Unavailable` if
+        there is no progress for too long.
+        """
         until = self._access.now() + self._patience_s
         why: HoldfastError = Unavailable("too few nodes of a partition answer")
         while pending := _moving(self._storage.map):
@@ -168,7 +194,9 @@ class DataMover:
             if len(_moving(self._storage.map)) < len(pending):
                 until = self._access.now() + self._patience_s
             elif self._access.now() > until:
-                raise Unavailable(f"the change of nodes makes no progress; continue it later: {why}") from why
+                raise Unavailable(
+                    f"moving the data to the store's new nodes makes no progress; continue it later: {why}"
+                ) from why
             else:
                 await self._access.sleep(PAUSE_S * (0.5 + self._access.random()))
 
@@ -204,23 +232,27 @@ class DataMover:
             except TROUBLE as trouble:
                 log.info("store %s: node %s could not drop data that it no longer keeps: %s", map.name, name, trouble)
 
-    # -- shared steps
+    # The following helpers are used by several steps of the rebalancing.
 
     async def _tell_epoch(self, map: StoreMap, names: Iterable[str]) -> set[str]:
-        # A write without records only tells the nodes the version of the current store map.
+        # An empty write stores no keys. It only tells the nodes the epoch, which is the version number of the
+        # store's current list of nodes.
         answers = await self._access.execute(send_all({name: [WriteRecords(map.origin, [])] for name in names}))
         return {name for name, answer in answers.items() if _was_done(name, answer)}
 
     async def _markers(self, map: StoreMap) -> dict[str, NodeMarker]:
         markers = diagnose(map, await self._access.execute(probe(map))).markers
-        # Nodes with an older store map still accept writes from old clients, which a copy made now would lack.
+        # Leave out nodes that do not know the latest list of servers yet. They still accept writes from outdated
+        # clients, which a copy made from them now would miss.
         return {name: marker for name, marker in markers.items() if marker.epoch == map.epoch}
 
     async def _pages(self, page: Callable[[int], Operation[CopyPage]]) -> None:
         await all_pages(self._access, page, self.counts, effort=self._effort, between=self._report)
 
     async def _report(self) -> None:
-        """Pass the progress of the move to the caller."""
+        """Pass the progress of the data move to the ``on_progress`` callback, and save it with the store's list
+        of nodes from time to time.
+        """
         if self._on_progress is not None:
             self._on_progress(self._progress(self._storage.map))
         if self._storage.map.moving and self._access.now() - self._reported_at > REPORT_S:
@@ -240,8 +272,10 @@ class DataMover:
 def to_move(
     map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker], random: Callable[[], float]
 ) -> CopyJob:
-    """Choose the servers between which data must be copied to move these partitions."""
-    # Partitions of which too few nodes answer are left out.
+    """Plan the copying of the ``pending`` partitions after the store's list of servers has changed. Return a `CopyJob`
+    with the source and target servers of each partition.
+    """
+    # A partition is skipped for now if too few of the servers that store it have responded.
     sources: dict[int, Sequence[str]] = {}
     targets: dict[int, Sequence[str]] = {}
     for partition in pending:
@@ -251,7 +285,8 @@ def to_move(
             continue
         joining = [name for name in new if name not in old]
         able = [name for name in new if counts(markers.get(name))]
-        # If a new node does not answer, the data are copied to the others, if these are enough for a quorum.
+        # If a node that is to receive the partition does not answer, copy to the partition's other future nodes
+        # instead, provided that they form a write quorum.
         if not set(joining) <= set(able):
             if len(able) < (map.write if map.strict else 1):
                 continue

@@ -19,20 +19,28 @@ from .sending import checked, send, send_all
 
 
 async def join(access: StoreAccess, map: StoreMap, name: str, began_as: str) -> None:
-    """Make a server part of the store, at first without data."""
-    # `began_as` is the reason: `NEW` (a new server), `RETURNED` (it lost its data) or `STALE` (its data were too old).
+    """Register the server ``name`` as a node of the store. It starts in the state `EMPTY`, which means that its share
+    of the data has yet to be copied to it.
+    """
+    # `began_as` says why the server starts empty: `NEW` (it is a new server), `RETURNED` (it lost its data) or `STALE`
+    # (its data was too old to keep).
     incarnation = new_incarnation(name, began_as, random_id(access))
     await access.execute(send(name, JoinStore(map.origin, EMPTY, incarnation)))
 
 
 async def serve(access: StoreAccess, map: StoreMap, name: str, incarnation: str, age_ms: int) -> bool:
-    """Mark a server as complete, so that clients read from it again."""
-    # `age_ms` is how many milliseconds ago a comparison with other nodes showed that this node has all its data.
+    """Mark the store's server ``name`` as having all its data, so that clients read from it again.
+
+    Return whether its state was changed. It is not if the server has lost its data again, and so no longer
+    has the id ``incarnation``.
+    """
+    # `age_ms` is the number of milliseconds since a comparison with other nodes last confirmed that
+    # this node's data was complete.
     return await _change(access, name, ChangeState(map.origin, incarnation, SERVING, age_ms=age_ms))
 
 
 async def serve_all(access: StoreAccess, map: StoreMap, markers: Mapping[str, NodeMarker]) -> None:
-    """Mark all servers of a new store as complete, so that clients can use the store."""
+    """Switch all servers of a newly created store to the state `SERVING`, so that clients can use the store."""
     changes = {
         name: [ChangeState(map.origin, marker.incarnation, SERVING, age_ms=0)] for name, marker in markers.items()
     }
@@ -46,14 +54,22 @@ async def fall_behind(access: StoreAccess, map: StoreMap, name: str, incarnation
 
 
 async def begin_again(access: StoreAccess, map: StoreMap, name: str, incarnation: str, began_as: str) -> bool:
-    """Mark a server as empty, so that its data do not count until they are copied again."""
+    """Mark the store's server ``name`` as empty, so that its data is ignored until it has been refilled from the other
+    servers. Return whether it was marked.
+
+    Each server has an incarnation ID, which changes whenever it loses its data. Nothing happens unless that ID still
+    equals ``incarnation``. The server then gets a new ID, which includes ``began_as``, the reason for starting over.
+    """
     new = new_incarnation(name, began_as, random_id(access))
     return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, new))
 
 
 async def claim(access: StoreAccess, map: StoreMap, name: str, incarnation: str) -> bool:
-    """Record on an empty server that this client copies data to it, so that no other client does the same."""
-    # Return False if the node has lost its data again.
+    """Record on the store's empty server ``name`` that this client is refilling it from the other servers, so that no
+    other client starts the same work.
+    """
+    # `incarnation` is an ID that changes whenever the server loses its data. Return False if it no longer matches,
+    # because the server has lost its data again.
     return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, age_ms=0))
 
 
@@ -62,14 +78,16 @@ async def _change(access: StoreAccess, name: str, change: ChangeState) -> bool:
 
 
 async def accept_loss(access: StoreAccess, began_as: str = RETURNED) -> list[str]:
-    """Let servers go on without data that they have lost, and return their names.
+    """Put the store's servers that have lost their data back into service without restoring it, and return their names.
 
-    Writes that the servers had confirmed may be lost then.
+    Writes that these servers had acknowledged may be lost as a result.
     """
-    # Nodes that served before must not join as `NEW`, because clients would fill them again.
+    # `began_as` records why a node started out empty. Do not pass `NEW` for a node that was part of the store before,
+    # because other clients would then start to refill it with data.
     map = access.map
     for name, reply in (await access.execute(probe(map))).items():
-        # A store that is a list in code gets no node before all servers of the list answer. So add this one here.
+        # An empty server normally joins the store by itself. But if the store's servers are a fixed list in the
+        # program, that happens only once all of them answer, so make it join explicitly.
         if reply.marker is None:
             await join(access, map, name, began_as)
     diagnosis = diagnose(map, await access.execute(probe(map)))

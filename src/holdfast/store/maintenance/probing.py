@@ -30,8 +30,8 @@ def probe(map: StoreMap) -> Operation[dict[str, ProbeReply]]:
 
 def probe_all(map: StoreMap, *, settings: bool = True) -> Operation[tuple[dict[str, ProbeReply], dict[str, Exception]]]:
     """Ask all servers of the store for their state. Return the replies and the errors by server."""
-    # If the connection to a node broke, the node is asked once more. `settings` is whether to ask for the eviction
-    # policies, too.
+    # A node whose connection broke is asked a second time. `settings` says whether to ask each server for
+    # its eviction policy as well.
     requests = {name: [ProbeNode(map.origin, settings)] for name in map.servers}
     answers: dict[str, Any] = yield from send_all(requests, PROBE_WITHIN_S)
     broken = {name: requests[name] for name, answer in answers.items() if isinstance(answer, OutcomeUnknown)}
@@ -41,7 +41,9 @@ def probe_all(map: StoreMap, *, settings: bool = True) -> Operation[tuple[dict[s
 
 
 def barred(diagnosis: Diagnosis) -> dict[str, Exception]:
-    """Return the servers whose answers must not count, with the reason for each."""
+    """Return the store's servers whose replies must not count towards a quorum, each with
+    an exception that says why.
+    """
     found: dict[str, Exception] = {name: Misuse(f"node {name} {why}") for name, why in diagnosis.unusable.items()}
     for need in diagnosis.needs:
         if need.what == AGED:
@@ -54,17 +56,20 @@ SETTINGS_S = 10.0
 
 
 class ProbeMemory:
-    """What a client remembers from earlier checks of a store's servers."""
+    """The results of earlier probes of a store's servers: when each last had all its data, and its eviction policy."""
 
     def __init__(self, health: NodeHealth) -> None:
         self._health = health
-        # Maps a node to the ID of its data when it last had all of them, and to that time.
+        # For each node, this records when it was last seen with complete data: its incarnation (an ID that changes when
+        # the node loses its data), and the time.
         self._served: dict[str, tuple[str, float]] = {}
         self._policies: dict[str, str] = {}
         self._settings_at = -math.inf
 
     def wants_settings(self, now: float) -> bool:
-        """Return whether the next check should ask the servers for their eviction policies."""
+        """Return whether it is time to read the Redis servers' eviction policies again, as
+        part of the next health check.
+        """
         return now - self._settings_at >= SETTINGS_S
 
     def with_policies(self, replies: dict[str, ProbeReply], now: float, *, asked: bool) -> dict[str, ProbeReply]:
@@ -75,7 +80,9 @@ class ProbeMemory:
         return {name: reply._replace(evicts=self._policies.get(name, "")) for name, reply in replies.items()}
 
     def remember(self, markers: Mapping[str, NodeMarker], now: float) -> None:
-        """Remember which servers of the store have their data now."""
+        """Record which of the store's servers had their data at the time ``now``, according to the states
+        (``markers``) that they reported.
+        """
         self._served.update({name: (marker.incarnation, now) for name, marker in markers.items() if counts(marker)})
 
     @property
@@ -83,8 +90,11 @@ class ProbeMemory:
         return {name: incarnation for name, (incarnation, _) in self._served.items()}
 
     def history(self, map: StoreMap, now: float) -> NodeHistory:
-        """Return what this client remembers about the servers from earlier checks."""
+        """Return what earlier health checks showed about the store's servers, such as which ones
+        served lately or missed writes.
+        """
         lately = {name for name, (_, at) in self._served.items() if now - at < LATELY_S}
-        # A cache reads from a single node, so any write that this node did not confirm counts as missed.
+        # A store that is used as a cache (not `strict`) reads each key from a single node. So count every write that a
+        # node did not confirm as missed, not only those that it refused.
         missed_s = self._health.refused_s if map.strict else self._health.missed_s
         return NodeHistory(self.incarnations, lately, {name: missed_s(name) * 1000 for name in map.servers})

@@ -52,8 +52,8 @@ TRIES = 5
 class CopyJob(NamedTuple):
     """A plan for copying data between the servers of a store."""
 
-    # `sources` contains, for each partition, nodes that together have all its data. `targets` contains the nodes to
-    # which missing records are copied.
+    # The store's keys are hashed into numbered partitions. For each partition, `sources` lists nodes that together have
+    # all of its data, and `targets` lists the nodes that should receive any of that data they lack.
 
     map: StoreMap
     sources: Mapping[int, Sequence[str]]
@@ -62,15 +62,19 @@ class CopyJob(NamedTuple):
 
     @property
     def scanned(self) -> list[str]:
-        """The names of all servers whose data have to be read."""
+        """The sorted names of all servers from which this job copies data, and whose
+        records it therefore has to scan.
+        """
         return sorted({name for names in self.sources.values() for name in names})
 
 
 class CopyPage(NamedTuple):
-    """How many values were copied from one page of a server's data."""
+    """The result of copying one page of a server's records to the replicas that lack them: the amounts copied, and
+    the cursor of the next page.
+    """
 
-    # `seen` records were examined, and `sent` copies of `size` bytes in all were sent to other nodes. `cursor` is that
-    # of the next page; 0 after the last one.
+    # `seen` is the number of records examined, `sent` the number of copies sent to other nodes, and `size` their total
+    # size in bytes. `cursor` is the position of the next page, or 0 after the last page.
 
     cursor: int
     seen: int
@@ -78,11 +82,13 @@ class CopyPage(NamedTuple):
     size: int = 0
 
 
-# -- copies
+# The following functions copy records to the replicas that lack them.
 
 
 def copy_page(job: CopyJob, name: str, cursor: int) -> Operation[CopyPage]:
-    """Read one page of a server's data, and send them to the servers that lack them."""
+    """Scan one page of records on the server ``name``, starting at ``cursor``, and copy each record to the target
+    servers of ``job`` that lack it.
+    """
     scanned: ScanReply = yield from send(name, ScanRecords(cursor, PAGE))
     keys = sorted({key for key, _ in scanned.records if name in job.sources.get(key.partition, ())})
     missing, unsettled = yield from _compare_page(job, keys)
@@ -125,12 +131,15 @@ def _compare_page(job: CopyJob, keys: Sequence[RecordKey]) -> Operation[tuple[li
 
 def _check_marker(map: StoreMap, name: str, data: bytes | None) -> None:
     if data is None:
-        raise Unavailable(f"node {name} lost its data")
+        raise Unavailable(f"node {name} lost its data, so it cannot take part in copying the store's data now")
     marker = markers.unpack(data)
     if marker.store != map.store:
         raise Misuse(f"node {name} {markers.belongs_elsewhere(marker.store)}")
     if marker.epoch > map.epoch:
-        raise MapOutdated(f"node {name} has the later epoch {marker.epoch}")
+        raise MapOutdated(
+            f"this client's list of the store's nodes is outdated: node {name} already has version "
+            f"{marker.epoch} of the list"
+        )
 
 
 def _compare(job: CopyJob, key: RecordKey, heads: Mapping[str, Record]) -> _MissingCopies | None:
@@ -146,8 +155,11 @@ def _compare(job: CopyJob, key: RecordKey, heads: Mapping[str, Record]) -> _Miss
 
 
 def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[tuple[int, int, list[RecordKey]]]:
-    """Copy values to the servers that lack them. Return the number of copies, and their size in bytes."""
-    # Also return the keys that clients have written meanwhile, which have to be compared again.
+    """Copy the values listed in ``missing`` to the servers that lack them, as part of a repair.
+
+    Return the number of copies sent, the size of the data in bytes, and the keys that could not be copied.
+    """
+    # A key cannot be copied if a client has written it in the meantime. Its replicas then have to be compared again.
     sent = size = start = 0
     refused: list[RecordKey] = []
     count = FIRST_VALUES
@@ -158,7 +170,8 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
         written: defaultdict[str, list[tuple[RecordKey, Record]]] = defaultdict(list)
         for copies, record in zip(batch, records, strict=True):
             fence = max(copies.fence, record.fence)
-            if record.stamp != copies.stamp and record.stamp < fence:  # another client has written the key meanwhile
+            if record.stamp != copies.stamp and record.stamp < fence:
+                # The key has changed since its replicas were compared.
                 refused.append(copies.key)
                 continue
             for name in copies.targets:
@@ -177,13 +190,17 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
 
 
 def next_count(count: int, size: int) -> int:
-    """Return how many values to send in the next request, so that it does not become too large."""
+    """Return how many values to put in the next batch, given that the last one had ``count`` values of ``size`` bytes
+    in total. Batches grow, but only up to a limit in number and in bytes.
+    """
     # The last request had `count` values with `size` bytes in all.
     return max(1, min(MOST_VALUES, 2 * count, ROUND_BYTES * count // max(1, size)))
 
 
 def _read_values(missing: Sequence[_MissingCopies]) -> Operation[list[Record]]:
-    """Read missing values from the servers that have them."""
+    """Read each record that some replicas lack from a server that has it. Return the records
+    in the order of ``missing``.
+    """
     asked: defaultdict[str, list[int]] = defaultdict(list)
     for index, copies in enumerate(missing):
         asked[copies.source].append(index)
@@ -197,8 +214,12 @@ def _read_values(missing: Sequence[_MissingCopies]) -> Operation[list[Record]]:
 
 
 def settle(map: StoreMap, key: RecordKey, targets: Sequence[str], random: Callable[[], float]) -> Operation[None]:
-    """Decide which value of a key is valid, and write it to a majority of the servers that keep the key."""
-    # Raise `Unavailable` if too few nodes answer, or if clients keep writing the key.
+    """Resolve a disagreement between the replicas of ``key``: block older writes, and then write the newest value to a
+    quorum of the key's servers under a new version.
+
+    The servers in ``targets`` must all accept the write, too.
+    """
+    # Raises `Unavailable` if too few nodes answer, or if concurrent writes to the key defeat every attempt.
     sets = map.sets(key.partition)
     names = sorted({name for kept in sets for name in kept})
     heads = yield from send_all({name: [ReadRecords([key], heads=True)] for name in names})
@@ -235,9 +256,9 @@ def _replies(answers: Mapping[str, Any], kind: type[T]) -> dict[str, T]:
 
 
 def _enough(map: StoreMap, sets: Sets, targets: Iterable[str], states: Mapping[str, str]) -> bool:
-    """Return whether enough servers have accepted a request."""
-    # That means all `targets`, and a write quorum of each group of nodes in `sets`. `states` contains the state of each
-    # node that accepted the request.
+    """Return whether enough replicas have accepted a request that was sent to repair one key."""
+    # Enough means every node in `targets`, plus a write quorum of each replica set in `sets`. `states` maps each node
+    # that accepted the request to its state; nodes that lost their data do not count towards a quorum.
     voted = {name for name, state in states.items() if _has_vote(state)}
     return set(targets) <= states.keys() and all(len(voted.intersection(names)) >= map.write for names in sets)
 
@@ -250,12 +271,16 @@ def _has_vote(state: str) -> bool:
     return state != markers.EMPTY
 
 
-# -- hinted handoff, and data that a node no longer has to keep
+# The following functions deliver writes that one node kept for another that was unavailable (hinted handoff), and
+# delete data that a node no longer has to keep.
 
 
 def deliver_page(map: StoreMap, holder: str, name: str, cursor: int) -> Operation[CopyPage]:
-    """Send a server one page of the writes that another one has kept for it."""
-    # The delivered writes are then deleted on `holder`.
+    """Deliver one page of hinted handoff: send the server ``name`` writes that it missed, which the
+    server ``holder`` kept for it.
+    """
+    # The server `holder` kept these writes while the server `name` was unavailable (hinted handoff). After their
+    # delivery, they are deleted from `holder`.
     scanned: ScanReply = yield from send(holder, ReadHints(name, cursor, PAGE))
     hints = [hint for hint in scanned.records if any(name in names for names in map.sets(hint[0].partition))]
     size, start, count = 0, 0, FIRST_VALUES
@@ -272,8 +297,10 @@ def deliver_page(map: StoreMap, holder: str, name: str, cursor: int) -> Operatio
 
 
 def drop_page(map: StoreMap, name: str, keeps: Callable[[int], bool], cursor: int) -> Operation[CopyPage]:
-    """Delete the data in one page that a server no longer has to keep."""
-    # `keeps` returns whether the node keeps a partition.
+    """Scan one page of records on the server ``name``, starting at ``cursor``, and delete those of
+    partitions that it no longer keeps.
+    """
+    # `keeps(partition)` returns whether the server `name` is still responsible for that partition of the keys.
     scanned: ScanReply = yield from send(name, ScanRecords(cursor, PAGE))
     dropped = [(key, head.stamp) for key, head in scanned.records if not keeps(key.partition)]
     if dropped:

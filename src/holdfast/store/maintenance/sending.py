@@ -44,22 +44,31 @@ def send_all(requests: NodeRequests, within_s: float = WITHIN_S) -> Operation[di
 
 
 def send(name: str, request: NodeRequest) -> Operation[Any]:
-    """Send a request to a server, and return the reply. Raise an error if the server fails or refuses it."""
+    """Send one maintenance request to the store's server ``name``, and return the reply. Raise an error if the server
+    fails or refuses the request.
+    """
     return checked(name, (yield from send_all({name: [request]}))[name])[0]
 
 
 def checked(name: str, answer: Any) -> Sequence[Any]:
-    """Return the replies of a server, or raise an error if it did not carry out all requests."""
+    """Return ``answer``, the replies of the store's server ``name`` to maintenance requests. Raise an error instead if
+    the server failed, or refused one of the requests.
+    """
     # The error is `Unavailable` if the node failed or lost its data, `MapOutdated` if it knows a newer list of the
     # store's nodes, and `Misuse` if it belongs to another store.
     if isinstance(answer, Exception):
-        raise Unavailable(f"node {name}: {answer}") from answer
+        raise Unavailable(f"a maintenance request failed on node {name}: {answer}") from answer
     for reply in answer:
         if not isinstance(reply, NodeRefusal):
             continue
         if reply.why == LATER:
-            raise MapOutdated(f"node {name} has the later epoch {reply.said}")
+            raise MapOutdated(
+                f"node {name} has the later epoch {reply.said}, so this client's list of the store's nodes is out "
+                "of date"
+            )
         if reply.why == UNKNOWN_NODE:
             raise Unavailable(f"node {name} lost its data")
-        raise Misuse(f"node {name} {belongs_elsewhere(reply.said)}")
+        raise Misuse(
+            f"a maintenance request of this store was refused because node {name} {belongs_elsewhere(reply.said)}"
+        )
     return answer  # type: ignore[no-any-return]

@@ -16,13 +16,14 @@ UNMARKED = "lost its memory, or is new"
 
 
 class NodeStatus(NamedTuple):
-    """The status of one server of a store.
+    """The status of one node (server) of a replicated key-value store.
 
-    ``state`` is serving, behind (it missed writes), empty (it lost its data), or says why it is unknown. ``age_s`` is
-    how many seconds ago the node was last compared with the others and had all data. ``hinted`` names the unavailable
-    nodes for which it keeps writes. ``trouble`` says why it does not answer, accepts no writes, or loses values; it is
-    empty if nothing is wrong. ``synced`` is whether a restart of the node loses no acknowledged write; None if that is
-    unknown. ``evicts`` is the policy by which the node deletes keys when its memory is full; empty if it never does.
+    ``state`` is "serving", "behind" (it missed writes), "empty" (it lost its data), or a text that says why the state
+    is unknown. ``age_s`` is the number of seconds since a comparison with the other nodes last showed that it had all
+    its data. ``hinted`` names the unavailable nodes for which it holds writes to deliver later. ``trouble`` says why it
+    does not answer, rejects writes, or loses values; it is empty if nothing is wrong. ``synced`` is True if
+    acknowledged writes survive a restart of the node, and None if that is unknown. ``evicts`` is its policy for
+    evicting keys when its memory is full; empty if it never evicts any.
     """
 
     name: str
@@ -39,11 +40,11 @@ class NodeStatus(NamedTuple):
 
 
 class StoreStatus(NamedTuple):
-    """The status of a store and its servers.
+    """The status of a key-value store and its nodes (servers).
 
-    ``progress`` says how far a change of the nodes has come; None if the nodes are not being changed. ``lost`` names
-    nodes that lost their data and cannot be filled, since too few other nodes have these data. Their keys are
-    unavailable until the nodes are back with their data, or the loss is accepted.
+    ``progress`` says how far the data has been moved after a change of nodes; it is None if no change is under way.
+    ``lost`` names the nodes that lost their data and cannot be restored, because too few other nodes have copies. Their
+    keys are unavailable until these nodes come back with their data, or an administrator accepts the loss.
     """
 
     map: StoreMap
@@ -53,13 +54,15 @@ class StoreStatus(NamedTuple):
 
     @property
     def well(self) -> bool:
-        """Whether all servers of the store answer and have all their data."""
+        """Whether the store is fully healthy: all its servers answer and have all their data,
+        and no data are being moved.
+        """
         well = (node.state == SERVING and not node.trouble and not node.hinted for node in self.nodes)
         return not self.map.moving and all(well)
 
     @property
     def promise(self) -> str:
-        """A sentence for users that says which writes survive the failure of servers."""
+        """The store's durability guarantee, as a sentence for users: which writes survive when servers fail."""
         map = self.map
         if map.strict and any(node.evicts for node in self.nodes):
             return "Acknowledged writes can be lost, since nodes delete keys when their memory is full."
@@ -89,7 +92,10 @@ class StoreStatus(NamedTuple):
 
 
 def status_of(maintainer: StoreMaintainer, map: StoreMap, progress: ChangeProgress | None) -> StoreStatus:
-    """Return the status of a store according to the last check of its servers."""
+    """Build the status report of a store from the results of ``maintainer``'s last check of its servers.
+
+    ``progress`` describes a change of servers that is under way, if any.
+    """
     markers = maintainer.diagnosis.markers
     empty = [name for name, marker in markers.items() if marker.state == EMPTY]
     lost = tuple(name for name in empty if map.strict and to_fill(map, name, markers) is None)
@@ -98,15 +104,17 @@ def status_of(maintainer: StoreMaintainer, map: StoreMap, progress: ChangeProgre
 
 
 def unready_nodes(maintainer: StoreMaintainer, map: StoreMap) -> dict[str, str]:
-    """Return the servers that are not ready, each with the reason, so that no other one may be stopped now."""
-    # `maintainer` has checked the nodes. If no node is returned, any single node may be stopped.
+    """Return the store's servers that are not ready, each with the reason. As long as there are any, no
+    other server may be stopped.
+    """
+    # `maintainer` must have probed the nodes already. An empty result means that any one node can safely be stopped.
     diagnosis, replies = maintainer.diagnosis, maintainer.replies
     missed = {node for reply in replies.values() for node in reply.hinted}
     found: dict[str, str] = {}
     for name, server in map.servers.items():
         reply, marker = replies.get(name), diagnosis.markers.get(name)
         if server.weight == 0 and not map.moving:
-            continue  # it keeps no data
+            continue  # a node with weight 0 stores no data, so its state does not matter
         if reply is None:
             found[name] = f"does not answer: {str(maintainer.silent.get(name, '')).removeprefix(f'node {name}: ')}"
         elif name in diagnosis.unusable:

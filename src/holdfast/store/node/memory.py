@@ -10,7 +10,8 @@ class MemoryKeyValues:
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms
-        # Maps a space and a key to a row number, a value and the time when it expires.
+        # Keys are grouped into named spaces. This maps a space's name, and then a key, to (row
+        # number, value, expiry time).
         self._spaces: dict[str, dict[bytes, tuple[int, bytes, int]]] = {}
         self._last_number = 0
 

@@ -68,14 +68,18 @@ _SUMMED = struct.Struct(">3Q")
 
 
 class KeyValues(Protocol):
-    """The storage for keys and values on one server of a store."""
+    """The interface of the local storage behind one server of a store: keys and values, grouped
+    into namespaces called spaces.
+    """
 
     def get(self, space: str, key: bytes) -> bytes | None:
         """Return the value of a key, or None if there is none or it has expired."""
         ...
 
     def put(self, space: str, key: bytes, value: bytes, until_ms: int) -> None:
-        """Store the value of a key until a time, or for ever if that is 0."""
+        """Store ``value`` under ``key`` in the namespace ``space``. It expires at the time
+        ``until_ms``, or never if that is 0.
+        """
         ...
 
     def drop(self, space: str, key: bytes) -> None:
@@ -90,11 +94,13 @@ class KeyValues(Protocol):
         ...
 
     def count(self, space: str) -> int:
-        """Return the number of keys in a part of the storage."""
+        """Return the number of keys in the namespace ``space``."""
         ...
 
     def spaces(self) -> Iterable[str]:
-        """Return the names of all parts of the storage that contain keys."""
+        """Return the names of all non-empty spaces. A space is a separate namespace of keys
+        within the server's storage.
+        """
         ...
 
 
@@ -109,13 +115,13 @@ class StoreNode:
         self._now_ms = now_ms
 
     def do(self, request: NodeRequest) -> Any:
-        """Carry out a request of a client, and return the reply.
+        """Execute a client's request, such as a read or a write, on this node's storage, and return the reply.
 
-        Raise `Misuse` if another release wrote the stored data.
+        Raise `Misuse` if the stored data is in the format of another release of holdfast.
         """
         return _HANDLERS[type(request)](self, request)
 
-    # -- reads and writes of records
+    # The following methods handle requests to read and write records, which are the stored values with their versions.
 
     def _read_records(self, request: ReadRecords) -> RecordsReply | NodeRefusal:
         marker = self._storage.get(ITSELF, _MARKER)
@@ -178,7 +184,10 @@ class StoreNode:
         return first
 
     def _queue(self, key: RecordKey) -> dict[int, int]:
-        """Return the clients that want to change a key, in their order, and until when the place of each is kept."""
+        """Return the clients that are queued to update ``key`` one after another.
+
+        The result maps each client's id, in queue order, to the time at which its place in the queue expires.
+        """
         numbers = [int(number) for number in (self._storage.get(TURNS, stored_key(key)) or b"").split()]
         return dict(zip(numbers[::2], numbers[1::2], strict=True))
 
@@ -203,7 +212,7 @@ class StoreNode:
                 kept += 1
         return kept
 
-    # -- maintenance
+    # The following methods handle the requests with which clients probe, repair and rebalance the store's nodes.
 
     def _probe(self, request: ProbeNode) -> ProbeReply:
         hinted = sorted(space.removeprefix(HINTS) for space in self._storage.spaces() if space.startswith(HINTS))
@@ -256,12 +265,14 @@ class StoreNode:
         marker = self._admit(request.origin)
         return marker if isinstance(marker, NodeRefusal) else self._drop(RECORDS, request.records)
 
-    # -- shared steps
+    # The following helpers are shared by the request handlers above.
 
     def _admit(self, origin: RequestOrigin) -> NodeMarker | NodeRefusal:
-        """Check that a request is for this store, and that the sender knows the latest list of its servers."""
-        # Return the state that the node has stored about itself, or a refusal. If the sender has a newer list, remember
-        # its version (`epoch`).
+        """Check that a request is meant for the store that this server belongs to, and that its sender's list of the
+        store's servers is not outdated.
+        """
+        # If the check fails, return a `NodeRefusal`. Otherwise return the status record (marker) that this server keeps
+        # about itself. If the sender has a newer list of servers, save that list's version (`epoch`) in the record.
         data = self._storage.get(ITSELF, _MARKER)
         if data is None:
             return NodeRefusal(UNKNOWN_NODE)
@@ -326,6 +337,8 @@ _HANDLERS: dict[type[NodeRequest], Callable[[StoreNode, Any], Any]] = {
 
 
 def summand(key: bytes, stamp: WriteStamp) -> int:
-    """Return the number that a value adds to the checksum of its partition."""
+    """Return the hash of a key and its version ``stamp``. These hashes are summed into the checksum of a partition, by
+    which replicas are compared.
+    """
     digest = hashlib.sha1(key + _SUMMED.pack(*stamp), usedforsecurity=False)
     return int.from_bytes(digest.digest()[: _SUM_BITS // 8])

@@ -81,7 +81,7 @@ def _origin(origin: RequestOrigin) -> tuple[bytes, bytes]:
     return origin.store.encode(), b"%d" % origin.epoch
 
 
-# -- reads
+# The following functions encode the requests that read from a node.
 
 
 def _read_records(prefix: bytes, request: ReadRecords) -> PackedRequest:
@@ -90,7 +90,8 @@ def _read_records(prefix: bytes, request: ReadRecords) -> PackedRequest:
     if request.heads:
         last = b"$%d\r\n%d\r\n" % (len(str(HEAD_BYTES - 1)), HEAD_BYTES - 1)
         bodies = [b"*4\r\n$8\r\nGETRANGE\r\n$%d\r\n%b\r\n$1\r\n0\r\n%b" % (len(key), key, last) for key in keys]
-        # If the server loses its data between these commands, the marker is missing in the last reply.
+        # The node's marker (a key with its own state) is read last. If the server loses its data between these
+        # commands, the missing marker reveals that.
         return PackedRequest((*bodies, b"*2\r\n$3\r\nGET\r\n$%d\r\n%b\r\n" % (len(marker), marker)), _parse_heads)
     body = b"*%d\r\n$4\r\nMGET\r\n%b" % (len(keys) + 2, b"".join(map(bulk, (*keys, marker))))
     return PackedRequest((body,), _parse_records)
@@ -138,7 +139,7 @@ def _key_parts(prefix: bytes) -> tuple[_NumberCache, _NumberCache]:
     )
 
 
-# -- writes
+# The following functions encode write requests as Redis commands, and parse their replies.
 
 
 def _write_records(prefix: bytes, request: WriteRecords) -> PackedRequest:
@@ -153,7 +154,7 @@ _OUTCOMES = {ord("k"): KEPT, ord("n"): NEWER, ord("f"): FENCED}
 
 
 def _parse_write(reply: Any) -> WriteReply:
-    if len(reply) == 2:  # the node has kept all records
+    if len(reply) == 2:  # a reply with only two elements means that the node accepted every write
         return WriteReply(reply[0].decode(), [KEPT] * len(reply[1]), [None] * len(reply[1]))
     outcomes = [_OUTCOMES[letter] for letter in reply[1]]
     stamps = iter(reply[2:])
@@ -188,7 +189,7 @@ def _store_hints(prefix: bytes, request: StoreHints) -> PackedRequest:
     return _script_call(scripts.STORE_HINTS, keys, (*_origin(request.origin), node, *args), int)
 
 
-# -- maintenance
+# The following functions encode the requests of the store's background maintenance, and parse their replies.
 
 
 def _probe(prefix: bytes, request: ProbeNode) -> PackedRequest:

@@ -120,18 +120,18 @@ def _script(body: str) -> Script:
     return Script(_NUMBERS, _BASE, body)
 
 
-# -- the scripts
-#
-# Each comment names the keys and arguments that a script gets, and its reply. An ORIGIN is a store and an epoch. A
-# refusal is {'-', why, detail}; {'L', data} means that another release wrote the data.
+# The Lua scripts that run on each Redis server of the store follow. The comment above each script lists its keys, its
+# arguments and its reply. In these comments, ORIGIN stands for two arguments: the store's ID and its epoch (the version
+# of its list of nodes). Any script may refuse a request with the reply {'-', why, detail}. It replies {'L', data} if it
+# finds data in the format of another release of holdfast.
 
-# Write records to a node. Keys: the node's marker (its stored state), then the records. Arguments: ORIGIN (a store and
-# its epoch), then the new records in the order of their keys. Reply: the node's state, a letter for the outcome of each
-# record (k: kept, n: the node has a newer one, f: a fence refuses it), and the highest version stamp of each record
-# that was not kept.
-#
-# Most requests write one value over an older one, without fences and in the node's epoch. `_PLAIN_WRITE` does that
-# before the functions of `_BASE` are defined, which takes longer than the write itself. It changes nothing otherwise.
+# This script writes records to a node. Its keys are the node's status record and then the records to write. Its
+# arguments are the store's ID, the version of its node list, and then the new records in the order of their keys. It
+# replies with the node's state, a letter for each record, and the highest version stamp of each rejected record. The
+# letter is k if the record was stored, n if the node has a newer one, and f if a fence (a minimum version for writes)
+# forbids it. Most requests simply overwrite one value, with no fence and with the node list that the node already
+# knows. `_PLAIN_WRITE` is a fast path for them. It runs before the Lua functions in `_BASE` are defined, because
+# defining them takes longer than the write itself. For all other requests it does nothing.
 _PLAIN_WRITE = r"""
 if #KEYS == 2 and string.byte(ARGV[3], 2) == 0 then
   local call, unpack, new = redis.call, struct.unpack, ARGV[3]
@@ -190,9 +190,9 @@ return reply
 """,
 )
 
-# Raise the fence of a record, so that the node refuses writes with lower version stamps. Keys: the node's marker (its
-# stored state) and the record. Arguments: ORIGIN (a store and its epoch) and the fence. Reply: the node's state, the
-# letter of the outcome, and the record.
+# This script raises a record's fence, so that the node refuses writes to the record with a lower version stamp. Its
+# Redis keys are those of the node's state and of the record. Its arguments are the store's ID, the version of the
+# store's node list, and the new fence. It replies with the node's state, a letter for the outcome, and the record.
 RAISE_FENCE = _script(r"""
 local state, refusal = admit()
 if not state then return refusal end
@@ -208,8 +208,9 @@ write(KEYS[2], data)
 return {state, 'k', data}
 """)
 
-# Add a client to the queue of those that want to change a key, or keep its place there. Keys: the queue. Arguments: the
-# client, and for how many milliseconds to keep it at the head of the queue, and elsewhere. Reply: how many are ahead.
+# This script adds a client to the queue of clients that are waiting to update a key, or renews its place there. Keys:
+# the queue. Arguments: the client's id, and how many milliseconds its place lasts if it is first in the queue, and if
+# it is not. Reply: the number of clients ahead of it.
 TAKE_TURN = _script(r"""
 local now, queue, ahead = milliseconds(), {}, nil
 for client, ends in string.gmatch(call('GET', KEYS[1]) or '', '(%d+) (%d+)') do
@@ -224,7 +225,8 @@ end
 return ahead
 """)
 
-# Remove a client from that queue. Keys: the queue. Arguments: the client. Reply: 1 if it was at the head, else 0.
+# This script removes a client from the queue of clients that are waiting to update a key. Keys: the queue. Arguments:
+# the client's id. Reply: 1 if the client was first in the queue, else 0.
 END_TURN = _script(r"""
 local queue, ahead = {}, nil
 for client, ends in string.gmatch(call('GET', KEYS[1]) or '', '(%d+) (%d+)') do
@@ -238,10 +240,11 @@ end
 return ahead == 0 and 1 or 0
 """)
 
-# Store hints, which are writes that another node missed. Keys: the marker of this node, the hints for the other node,
-# and the set of nodes with hints. Arguments: ORIGIN (a store and its epoch), the other node, then the stored key and
-# the record of each hint. Reply: how many hints were kept. A server without memory for them reports no error, because
-# an error would fail the whole round, which also contains writes.
+# This script stores hints, which are writes that this node keeps for another node that missed them (hinted handoff). It
+# returns how many it stored. Its keys are this node's state record, the hints for the other node, and the set of nodes
+# that have hints here. Its arguments are ORIGIN (the store's id and the version of its node list), the other node's
+# name, and each hint's Redis key and record. Running out of memory is not reported as an error, because that would also
+# fail the ordinary writes in the same batch.
 STORE_HINTS = _script(r"""
 local state, refusal = admit()
 if not state then return refusal end
@@ -261,9 +264,11 @@ end
 return kept
 """)
 
-# Return the state of a node. Keys: the node's marker (its stored state), the set of nodes with hints, a key that never
-# exists. Arguments: the prefix of hints, and 1 to ask for the eviction policy. Reply: the marker, the time, the run ID,
-# why writes are refused, the server's uptime in seconds, the policy by which it evicts keys, the nodes with hints.
+# This script reports the health of a node. Its keys are the node's status record, the set of other nodes for which
+# it keeps missed writes (hints), and a key that never exists, which is used to test whether writes work. Its
+# arguments are the key prefix of the hints, and 1 to ask for the eviction policy. It returns the status record, the
+# server's time, its run ID, its error message if it refuses writes, its uptime in seconds, its eviction policy, and
+# the nodes for which it keeps hints.
 PROBE = _script(r"""
 local tried = redis.pcall('SET', KEYS[3], '', 'XX') -- changes nothing, but fails whenever other writes would
 local refuses = type(tried) == 'table' and tried.err or ''
@@ -287,8 +292,9 @@ end
 return reply
 """)
 
-# Make a server a node of the store. Keys: the node's marker (its stored state). Arguments: ORIGIN (a store and its
-# epoch), the state, the ID of the node's data. Reply: the node's marker.
+# This script adds a server to the store by writing the server's status record, which is the script's only key. The
+# arguments are the store's ID, the version of its node list, the node's initial state, and an ID for the node's data.
+# It returns the status record.
 JOIN = _script(r"""
 local data, epoch, compared = call('GET', KEYS[1]), ARGV[2], string.format('%.0f', milliseconds())
 if data then
@@ -301,9 +307,10 @@ end
 return write_marker(ARGV[1], epoch, ARGV[3], ARGV[4], run, compared)
 """)
 
-# Change the state of a node. Keys: the node's marker (its stored state). Arguments: ORIGIN (a store and its epoch), the
-# present ID of the node's data, the new state, the new ID or '', and how long ago the node had all data, or ''. Reply:
-# 1 if the state was changed, 0 if the node has lost its data meanwhile.
+# This script changes the state of a node, for example from empty to serving. Its only key is the node's status record.
+# The arguments are the store's ID, the version of its node list, the expected ID of the node's data, the new state, a
+# new ID for the data (or ''), and how long ago the data was last complete (or ''). It returns 1 on success, and 0 if
+# the ID does not match because the node has lost its data meanwhile.
 CHANGE_STATE = _script(r"""
 local state, incarnation, compared = admit()
 if not state then return incarnation end
@@ -314,8 +321,9 @@ write_marker(ARGV[1], ARGV[2], ARGV[4], incarnation, run, compared)
 return 1
 """)
 
-# Read a page of records. Arguments: the cursor, the size of a page, a pattern of the records' keys, the length of their
-# prefix, and how many bytes of each record are wanted (0: all).
+# This Lua fragment reads one page of a store's records with SCAN. Its arguments are the cursor, the page size, a
+# pattern that matches the records' Redis keys, the length of these keys' common prefix, and how many bytes of each
+# record to read (0 for all).
 _SCAN = r"""
 local page = call('SCAN', ARGV[1], 'MATCH', ARGV[3], 'COUNT', ARGV[2])
 local from, last = tonumber(ARGV[4]) + 1, tonumber(ARGV[5]) - 1
@@ -345,8 +353,8 @@ return reply
 """
 )
 
-# Return the checksums of a page of records. Reply: the cursor of the next page, then the number of each partition and
-# its checksum.
+# This script computes a checksum for each partition over one page of a store's records. Its reply has the cursor of the
+# next page, followed by pairs of a partition's number and its checksum.
 SUM_RECORDS = _script(
     _SCAN
     + r"""
@@ -367,8 +375,9 @@ return reply
 """
 )
 
-# Read a page of hints (writes that a node missed). Keys: the hints for that node. Arguments: the cursor and the size of
-# a page. Reply: the cursor of the next page, then the stored key and the data of each hint.
+# This script reads one page of hints: writes that this node keeps for another node that missed them. Keys: the hash
+# of hints for that node. Arguments: the HSCAN cursor and the page size. Reply: the next cursor, then the Redis key
+# and the data of each hint.
 READ_HINTS = _script(r"""
 local page = call('HSCAN', KEYS[1], ARGV[1], 'COUNT', ARGV[2])
 local reply = {page[1]}
@@ -376,8 +385,9 @@ for _, part in ipairs(page[2]) do reply[#reply + 1] = part end
 return reply
 """)
 
-# Delete hints (writes that a node had missed) after their delivery. Keys: the hints for that node. Arguments: the
-# stored key and the version stamp of each delivered hint. Reply: how many hints were deleted.
+# This script deletes hints (writes kept for a node that missed them) after they have been delivered. Its key is the
+# hash with the hints for that node. Its arguments are the stored key and the version stamp of each delivered hint. It
+# returns the number of hints deleted.
 DROP_HINTS = _script(r"""
 local dropped = 0
 for i = 1, #ARGV - 1, 2 do
@@ -387,9 +397,9 @@ end
 return dropped
 """)
 
-# Delete records that this node no longer has to keep. Keys: the node's marker (its stored state), then the records.
-# Arguments: ORIGIN (a store and its epoch), then the version stamp of each record. Reply: how many records were
-# deleted.
+# This script deletes stored values that this node is no longer responsible for, and returns how many it deleted. Its
+# keys are the node's status record, then the values' keys. Its arguments are ORIGIN (the store's id and the version of
+# its node list), then the version stamp of each value.
 DROP_RECORDS = _script(r"""
 local state, refusal = admit()
 if not state then return refusal end

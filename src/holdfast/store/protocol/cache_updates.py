@@ -43,14 +43,15 @@ def update(
     run: OperationRun, key: RecordKey, change: Callable[[Record, WriteStamp], Record | None]
 ) -> Operation[Record | None]:
     """Replace the value of a key in a cache by the result of the function ``change``."""
-    # `change` is called with the newest record and the stamp for the next one. It may be called several times. If it
-    # returns None, nothing is written, and this returns None.
+    # `change` receives the key's newest record and the version stamp to give the new record. It may be called several
+    # times. If it returns None, nothing is written, and this function returns None.
     tries = 0
     while True:
         first, records = yield from _read_copies(run, key)
         present, newest = records[first], max(records.values(), key=lambda record: record.stamp)
         if present.stamp < newest.stamp:
-            # The first node has missed a write, or gets it just now.
+            # The first of the key's replicas decides between concurrent updates, but it does not have the newest value
+            # yet. Bring it up to date before changing the value.
             if newest.stamp < present.fence:
                 newest = newest._replace(stamp=run.context.next_stamp(present.highest))
             yield from _write_to(run, first, key, newest)
@@ -72,7 +73,8 @@ def update(
             yield from run.pause()
         if run.left_s <= 0:
             raise Unavailable(
-                f"store {run.context.map.name!r}: nothing was written, since other clients changed the key all the time"
+                f"store {run.context.map.name!r}: the update timed out and nothing was written, since other "
+                "clients changed the key before every attempt to write it"
             )
 
 
@@ -99,9 +101,9 @@ def _read_copies(run: OperationRun, key: RecordKey) -> Operation[tuple[str, dict
 
 
 def _write_to(run: OperationRun, name: str, key: RecordKey, record: Record) -> Operation[bool]:
-    """Write a value to one server, and return whether the server accepted it.
+    """Write ``record`` to the server ``name``, and return whether the server accepted it.
 
-    Raise `OutcomeUnknown` if the server may have accepted it.
+    Raises `OutcomeUnknown` if a reply was lost, so that it is unknown whether the record was written.
     """
     poll = _NodeWrite(name, key, record)
     yield from run.settle(poll)
@@ -113,7 +115,7 @@ def _write_to(run: OperationRun, name: str, key: RecordKey, record: Record) -> O
 class _CopiesPoll(ReadPoll):
     """A read of one key from all servers that keep it."""
 
-    # It needs the answer of the first one, and waits a moment for the others.
+    # The read needs a reply from the first server in `names`, and waits only briefly for the others.
 
     hedges = False
 
@@ -138,7 +140,8 @@ class _CopiesPoll(ReadPoll):
 
     def _count(self, name: str, replies: Sequence[Any]) -> None:
         super()._count(name, replies)
-        # Records of nodes that may have missed writes count as well, because the newest record is used.
+        # Also count the records from nodes that may have missed writes. That is safe, because only
+        # the newest record is used.
         for node, keys, records in self._fallback:
             self._add(node, keys, records)
         self._fallback.clear()
@@ -155,10 +158,10 @@ class _CopiesPoll(ReadPoll):
 class _NodeWrite(QuorumPoll):
     """A write of one value to one server."""
 
-    # `accepted` is None until the node has answered. `unknown` says whether an earlier attempt had no answer, so that
-    # the node may have accepted the record although it refuses the record now.
+    # `accepted` is None until the node has answered. `unknown` is true if an earlier attempt got no reply. In that case
+    # a refusal is inconclusive, because the node may have accepted the earlier attempt.
 
-    patience = PATIENCE  # the answer to a second attempt may not tell what became of the first one
+    patience = PATIENCE  # wait longer than usual, since a retry may not reveal whether the first attempt succeeded
 
     def __init__(self, name: str, key: RecordKey, record: Record) -> None:
         super().__init__()
@@ -170,7 +173,8 @@ class _NodeWrite(QuorumPoll):
 
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
-        # The new store map may name another node as the first one of the key.
+        # If the store's list of nodes has changed since the write began, a different node may now be responsible for
+        # the key, so treat the write as refused.
         self.accepted = None if self._began_with in (None, map) else False
         self._began_with = self._began_with or map
 
@@ -199,9 +203,10 @@ class _NodeWrite(QuorumPoll):
 
 
 class _CopyPoll(WritePoll):
-    """Sends a new value to the other servers that keep the key."""
+    """A write that replicates a value, which one server has already accepted, to the key's other servers."""
 
-    # `first` is the node that has accepted the record. If one node suffices for a write, nobody waits for the others.
+    # `first` is the server that has already accepted the record. If the store requires only one acknowledgement per
+    # write, the replies of the other servers are not awaited.
 
     def __init__(self, key: RecordKey, record: Record, first: str) -> None:
         super().__init__([(key, record)])

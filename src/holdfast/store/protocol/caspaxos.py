@@ -21,10 +21,12 @@ from .write_polls import VoteCount
 
 
 class ConditionalWrite:
-    """A value to write to a key only if a condition holds."""
+    """A pending write to a key of the store that takes effect only if the key's current record meets a
+    condition, as in a compare-and-swap.
+    """
 
-    # The function `expects` gets the newest record of the key, and may change `value` and `expires_ms`. If it returns
-    # False, nothing is written, and `conflict` is set.
+    # `expects` is the condition. It is called with the key's newest record, and may change this object's `value` and
+    # `expires_ms`. If it returns False, nothing is written, and `conflict` is set.
 
     def __init__(
         self,
@@ -42,34 +44,45 @@ class ConditionalWrite:
 
     @property
     def may_be_stored(self) -> bool:
-        """Whether some server may have stored the value in an earlier attempt that failed."""
+        """Whether an earlier, failed attempt at this conditional write may nevertheless have
+        stored the value on some server.
+        """
         return bool(self._tried)
 
     def refused(self, stamp: WriteStamp, votes: VoteCount) -> None:
-        """Record that an attempt to write the value has failed."""
-        # The attempt is ignored if certainly no node has stored the value.
+        """Record that the attempt to write this value with the version ``stamp`` was refused. ``votes`` holds the
+        servers' replies to that attempt.
+        """
+        # A failed attempt may still have stored the value on some nodes, so remember its version stamp, unless it
+        # is certain that no node did.
         if not votes.nowhere:
             self._tried.append(stamp)
 
     def may_replace(self, newest: Record) -> bool:
-        """Return whether the value may be written, given the newest value of the key.
+        """Return whether this conditional write may go ahead, given the key's newest stored record.
 
-        Return False if an earlier attempt has written the value already, or if the condition does not hold. Raise
-        `OutcomeUnknown` if an earlier attempt may have succeeded before another client wrote.
+        Return False if an earlier attempt of this write has already succeeded, or if the condition does not hold. Raise
+        `OutcomeUnknown` if an earlier attempt may have succeeded and then been overwritten by another client.
         """
         if newest.stamp in self._tried:
             return False
         if self._tried and newest.stamp > self._tried[-1]:
             raise OutcomeUnknown(
-                "another client wrote the key at the same time: the value was either overwritten, or never written"
+                "another client wrote the key at the same time, so the outcome of this write is unknown: the "
+                "value was either overwritten, or never written"
             )
         self.conflict = self.expects is not None and not self.expects(newest)
         return not self.conflict
 
 
 def read(run: OperationRun, key: RecordKey, highest: WriteStamp, token: int | None = None) -> Operation[Record]:
-    """Return the newest value of a key. Raise `StaleToken` if the key was used with a higher fencing token."""
-    # If the token is new, it is stored with the record, so that later writes with a lower token are refused.
+    """Read the newest record of ``key`` from a quorum of the store's servers, using CASPaxos.
+
+    ``highest`` is the highest version seen for the key so far. Raise `StaleToken` if the key was used with a higher
+    fencing token than ``token``.
+    """
+    # If `token` differs from the one that the record was written with, the record is rewritten with it, so that later
+    # writes with a lower fencing token are refused.
     context = run.context
     while True:
         fence = context.next_stamp(highest, token)
@@ -92,9 +105,11 @@ def read(run: OperationRun, key: RecordKey, highest: WriteStamp, token: int | No
 
 
 def write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest: WriteStamp) -> Operation[Record]:
-    """Write a value if its condition holds for the newest value of the key.
+    """Write ``change`` to ``key`` only if the key's newest value meets the condition in ``change``,
+    using the CASPaxos protocol.
 
-    Raise `StaleToken` if the key was used with a higher fencing token.
+    ``highest`` is the highest version stamp known for the key. Raise `StaleToken` if the key has already been used with
+    a higher fencing token than this write has.
     """
     try:
         return (yield from _write(run, key, change, highest))
@@ -130,6 +145,7 @@ def _write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest:
             if votes.won:
                 return record
         yield from run.pause()
-        # Other clients have written the key meanwhile, so the next attempt needs a higher version stamp.
+        # The attempt lost against other clients that wrote the key. Read the key's version stamps again, so that the
+        # next attempt can use a higher one.
         (heads,) = yield from run.read([key], heads=True)
         highest = highest_stamp(heads.values(), votes.highest)

@@ -25,7 +25,7 @@ SAME_EXPIRY_MS = 2000
 
 
 class CopyRules(NamedTuple):
-    """Which values of the store may be replaced by imported ones."""
+    """The options for importing values into a store, which say what existing data the import may overwrite."""
 
     replace: bool = False
     """Whether it replaces values that clients have written."""
@@ -38,8 +38,13 @@ class CopyRules(NamedTuple):
 def copy_in(
     run: OperationRun, copies: Sequence[tuple[RecordKey, bytes | None, int]], rules: CopyRules
 ) -> Operation[list[str]]:
-    """Write imported values into the store, unless clients have changed the keys."""
-    # A value of None deletes an earlier copy, unless a client has changed it.
+    """Write imported values into the store, and return the outcome for each. Keys that the store's clients have written
+    or deleted are skipped, unless ``rules`` allows replacing them.
+
+    Each of the ``copies`` is a key, a value, and an expiry time in milliseconds.
+    """
+    # A value of None in `copies` means that the key is to be deleted. That happens only if its current value came from
+    # an earlier import, not from a client.
     found = yield from run.read([key for key, _, _ in copies])
     now_ms = run.context.wall_ms()
     outcomes: list[str] = []
@@ -54,18 +59,24 @@ def copy_in(
             stamp = WriteStamp(highest.token, highest.counter + 1, COPIED)
             records.append((key, Record(stamp, value, now_ms if value is None else expires_ms)))
         elif any(record.stamp != newest.stamp for record in present.values()):
-            # An interrupted write may have reached only this node, so complete it as a read does.
+            # The replicas of this key disagree, perhaps after an interrupted write. Write the newest version back to
+            # them, as read repair does.
             sent.append(index)
             records.append((key, newest))
     if records and not rules.dry:
         for index, votes in zip(sent, (yield from run.write(records)), strict=True):
             if outcomes[index] == WRITTEN and (votes.overtaken or not votes.won):
-                outcomes[index] = KEPT  # a client has written the key meanwhile
+                # A client has written this key in the meantime, so its value is kept instead of the imported one.
+                outcomes[index] = KEPT
     return outcomes
 
 
 def _decide(newest: Record, value: bytes | None, expires_ms: int, rules: CopyRules, now_ms: int) -> str:
-    """Decide whether an imported value replaces the present value of its key."""
+    """Decide whether an imported ``value`` replaces ``newest``, the store's current record of the same key.
+
+    Return `WRITTEN` if it does, `SAME` if the store already has that value, and `KEPT` if the
+    current record takes precedence.
+    """
     present = newest.value_at(now_ms)
     if value is None:
         return SAME if present is None else WRITTEN if newest.stamp.writer == COPIED else KEPT

@@ -28,9 +28,10 @@ MOST_MARKERS = 64
 
 
 class FastReads:
-    """Reads values from a cache on several servers, where one answer per key is enough."""
+    """The fast read path of a store that is configured as a cache, where one server's answer per key is enough."""
 
-    # With `spread`, fast nodes are asked more often. Otherwise the same node is asked for a key each time.
+    # With `spread`, reads are spread over a key's nodes, and fast nodes are asked more often. Without it, a key is
+    # always read from the same node.
 
     def __init__(self, registers: RegisterProtocol, health: NodeHealth, *, spread: bool) -> None:
         self._registers, self._health, self._spread = registers, health, spread
@@ -41,7 +42,9 @@ class FastReads:
 
     @property
     def available(self) -> bool:
-        """Whether a single answer is enough for a read. While data move between the servers, it is not."""
+        """Whether the fast read path, which asks only one server per key, can be used now. It cannot while data
+        is moving between servers.
+        """
         map = self._registers.map
         if map is not self._map:
             self._map, self._available = map, not map.moving
@@ -50,7 +53,11 @@ class FastReads:
         return self._available
 
     def get(self, until: float, key: bytes, now_ms: int) -> Operation[Any]:
-        """Return the value of a key, None if there is no value, or `MISSED` if the read failed."""
+        """Read ``key`` from a single replica, giving up at the deadline ``until``.
+
+        Return the value, None if the key has no value or it has expired by ``now_ms``, or `MISSED` if this fast read
+        failed and a regular read is needed.
+        """
         map, health = self._registers.map, self._health
         health.count_request()
         partition = xxh64(key) % map.partitions
@@ -74,7 +81,9 @@ class FastReads:
     def get_many(
         self, until: float, keys: Mapping[K, bytes], now_ms: int, found: dict[K, bytes]
     ) -> Operation[dict[K, bytes]]:
-        """Read the values of many keys. Return the keys that could not be read."""
+        """Read each of ``keys`` from a single server, and add the values to ``found``. Return the keys that could not
+        be read this way, which the caller must read from a quorum.
+        """
         map, health = self._registers.map, self._health
         health.count_request()
         order = health.quickest if self._spread else None if health.all_well else health.order
@@ -106,8 +115,12 @@ class FastReads:
         return {key: keys[key] for group, _ in groups.values() for key in group}
 
     def _valid(self, map: StoreMap, name: str, answer: Any) -> ValuesReply | None:
-        """Return a server's reply, or None if the reply may be outdated."""
-        # The node may have refused a write during this read, so check its health again.
+        """Return the reply in ``answer`` from the server ``name`` if a cache read can rely on it alone.
+
+        Return None if the request failed, or if the server may have missed writes or does not match ``map``,
+        the current list of nodes.
+        """
+        # Check the node's health again: if it refused a write while this read was under way, its value may be stale.
         reply: Any = None if isinstance(answer, Exception) or not self._health.is_current(name) else answer[0]
         if type(reply) is not ValuesReply or reply.marker is None or map is not self._map:
             return None

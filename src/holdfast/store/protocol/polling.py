@@ -33,9 +33,9 @@ PARTLY_S = 0.5
 
 
 class PollingContext:
-    """The list of a store's servers, the clock, and the servers' health, which all operations of a client share."""
+    """The state that all operations of one store client share: the list of servers, their health, and a clock."""
 
-    # With `fail_fast`, operations do not wait for nodes for which an earlier one has waited in vain.
+    # With `fail_fast`, operations do not wait for a node on which an earlier operation has already timed out.
 
     def __init__(
         self,
@@ -59,17 +59,26 @@ class PollingContext:
         self._trial_at = 0.0
 
     def give_up(self) -> None:
-        """Record that an operation has failed, because servers did not answer."""
+        """Record that a store operation has failed because some servers did not answer.
+
+        If the store's option ``fail_fast`` is set, later operations wait only briefly for those servers.
+        Otherwise this does nothing.
+        """
         if self._fail_fast:
             self._trials_fail = bool(self.given_up)
             self._trial_at = self.health.now() + TRIAL_EVERY_S
             self.given_up = frozenset(name for name in self.map.servers if not self.health.is_well(name))
 
     def try_s(self, keys: Iterable[RecordKey], needed: int) -> float | None:
-        """Return for how many seconds to wait for the servers of these keys."""
-        # None stands for no special limit, which is so if all nodes of the keys answer. If too few do, operations try
-        # for a short time, and if that fails too, only one of them in `TRIAL_EVERY_S` seconds does. For the others,
-        # this returns 0.
+        """Return a reduced timeout in seconds for an operation on ``keys`` whose servers have stopped answering, or
+        None if the normal timeout applies.
+
+        ``needed`` is the number of servers that must answer for each key.
+        """
+        # If all servers of these keys are responding, the result is None, for no special limit. If some are not but
+        # `needed` others remain, it is `PARTLY_S`. If too few remain, the operation gets the short timeout `TRIAL_S` to
+        # find out whether they are back. Once such a trial has failed, only one operation every `TRIAL_EVERY_S` seconds
+        # gets that timeout, and the others get 0.
         self.given_up = frozenset(name for name in self.given_up if not self.health.is_well(name))
         sets = [names for key in keys for names in self.map.sets(key.partition)] if self.given_up else []
         if all(len(set(names) - self.given_up) >= needed for names in sets):
@@ -81,7 +90,7 @@ class PollingContext:
         return TRIAL_S
 
     def begin(self, until: float) -> OperationRun:
-        """Begin an operation that has to end at the time ``until``."""
+        """Create the object that tracks one store operation, such as a read or write, with the deadline ``until``."""
         self.health.count_request()
         return OperationRun(self, until)
 
@@ -94,13 +103,16 @@ class PollingContext:
             token = highest.token
         elif highest.token > token:
             raise StaleToken(
-                f"token {token} is older than {highest.token}, with which this key was read or written since"
+                f"fencing token {token} is older than {highest.token}, with which a newer lock holder has "
+                "since read or written this key"
             )
         return WriteStamp(token, highest.counter + 1, self.new_writer())
 
     def rewritten(self, record: Record, stamp: WriteStamp) -> Record:
-        """Return a copy of a value with a later version, to write it again."""
-        # The copy of a deleted key's record contains the present time, so that all nodes keep it equally long.
+        """Return a copy of ``record`` with the later version ``stamp``, so that the same value can be
+        written to the servers again.
+        """
+        # For a deleted key, the rewritten tombstone gets the current time, so that all nodes keep it equally long.
         expires_ms = self.wall_ms() if record.value is None else record.expires_ms
         return Record(stamp, record.value, expires_ms, stamp)
 
@@ -110,7 +122,9 @@ class PollingContext:
 
 
 class OperationRun:
-    """One running operation of a client, which sends requests to the servers of a store."""
+    """The state of one store operation in progress, such as a get or a set. It sends requests to the store's servers,
+    and retries them until the operation's deadline.
+    """
 
     def __init__(self, context: PollingContext, until: float) -> None:
         self.context = context
@@ -154,10 +168,14 @@ class OperationRun:
         try:
             return (yield from self.write(records))
         except OutcomeUnknown as unknown:
-            raise Unavailable(f"too few nodes confirmed the newest value: {unknown}") from None
+            raise Unavailable(
+                "the read failed: the newest value that it found had to be written back to more nodes (read "
+                f"repair), and too few nodes confirmed that: {unknown}"
+            ) from None
 
     def promise(self, key: RecordKey, fence: WriteStamp) -> Operation[FencePoll]:
-        """Ask the servers of a key to refuse all writes with an older version.
+        """Ask the servers that keep ``key`` to promise that they will refuse writes with a version older than
+        ``fence``, as in the first phase of Paxos.
 
         Raise `Unavailable` if too few servers answer.
         """
@@ -175,17 +193,23 @@ class OperationRun:
         yield Round(NO_REQUESTS, _never, max(0.0, min(pause_s, self.left_s)))
 
     def check_reachable(self, keys: Iterable[RecordKey], needed: int) -> None:
-        """Raise `Unavailable` if too few servers of a key have answered lately."""
+        """Raise `Unavailable` if, for any of ``keys``, fewer than ``needed`` of its servers
+        have been answering recently.
+        """
         if self.context.given_up:
             try_s = self.context.try_s(keys, needed)
             if try_s == 0:
                 silent = ", ".join(sorted(self.context.given_up))
-                raise Unavailable(f"store {self.context.map.name!r}: too few nodes answer; without an answer: {silent}")
+                raise Unavailable(
+                    f"store {self.context.map.name!r}: too few nodes answer; these have stopped responding: {silent}"
+                )
             if try_s is not None:
                 self._until = min(self._until, self._health.now() + try_s)
 
     def settle(self, poll: QuorumPoll) -> Operation[None]:
-        """Send requests until enough servers have answered, or the time is up."""
+        """Run ``poll``, a quorum read or write, repeating its requests until enough servers have
+        answered or time runs out.
+        """
         context, health = self.context, self._health
         map, began, tries = context.map, health.now(), 0
         poll.begin(map)
@@ -208,14 +232,17 @@ class OperationRun:
                 context.map = newer(context.map, (yield FetchNewMap(poll.later_epoch)))
                 if context.map.is_static and context.map.epoch < poll.later_epoch:
                     raise Misuse(
-                        f"the nodes of the store {map.name!r} were changed, and an engine has their list now: use "
-                        f"ShardedStore(holdfast.connect(URL), name={map.name!r}) instead of a list"
+                        f"the nodes of the store {map.name!r} were changed, so the fixed list of nodes that "
+                        "this client was given is out of date; replace that list with "
+                        f"ShardedStore(holdfast.connect(URL), name={map.name!r}), which reads the current "
+                        "list from the engine at URL"
                     )
                 poll.known_epoch, poll.later_epoch = poll.later_epoch, 0
             if tries or not health.may_retry():
                 yield from self.pause()
                 if self.left_s <= 0:
-                    # Send no further request: the request could take effect although its reply would come too late.
+                    # The deadline passed during the pause, so do not retry: the retry could take effect although its
+                    # reply would come too late.
                     self._give_up(poll, map)
                     return
             tries += 1
@@ -236,7 +263,10 @@ class OperationRun:
         return self._until - self._health.now()
 
     def failed(self, kind: type[HoldfastError], what: str, poll: QuorumPoll) -> HoldfastError:
-        """Return an error that says what failed, and why each missing server did not answer."""
+        """Return an exception of the class ``kind`` for an operation that too few servers answered.
+
+        The message starts with ``what``, and then says why each server's answer is missing from ``poll``.
+        """
         map = self.context.map
         troubles = {name: poll.troubles.get(name) for name in sorted(poll.lacking)}
         if kind is Unavailable and any(isinstance(trouble, Misuse) for trouble in troubles.values()):
@@ -249,7 +279,7 @@ class OperationRun:
 
 
 def newer(ours: StoreMap, other: StoreMap) -> StoreMap:
-    """Return the newer one of two lists of a store's servers."""
+    """Return the more recent of two versions of a store's server list, or ``ours`` if neither is more recent."""
     return other if (other.epoch, len(other.done)) > (ours.epoch, len(ours.done)) else ours
 
 

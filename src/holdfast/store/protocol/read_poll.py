@@ -37,11 +37,13 @@ _RESULTS = frozenset((RecordsReply, WriteReply, FenceReply))
 
 
 class ForgotData(Unavailable):
-    """Raised for a server that is new or has lost its data. Its answers do not count."""
+    """Raised for a server of the store that is new or has lost its data, and whose replies therefore do
+    not count towards a quorum.
+    """
 
 
 class LaterEpoch(Exception):
-    """Raised if a server knows a newer list of the store's servers than this client."""
+    """Raised if a server reports a later epoch (version of the store's list of servers) than this client knows."""
 
     def __init__(self, epoch: int) -> None:
         super().__init__(epoch)
@@ -49,7 +51,9 @@ class LaterEpoch(Exception):
 
 
 class QuorumPoll:
-    """A request about some keys, repeated until a majority of their servers has answered."""
+    """The base class for a read or write that is sent to the replicas of some keys, and retried until a
+    quorum of them has answered.
+    """
 
     hedges = False
     """Whether further nodes are asked when the first ones are late."""
@@ -64,22 +68,28 @@ class QuorumPoll:
         """The latest version of the node list that was requested. Nodes that report it do not end a round again."""
         self.troubles: dict[str, Exception] = {}
         """Why the last answer of a node did not count, by node."""
-        self._counted: set[str] = set()  # nodes whose answers in this round were counted
+        self._counted: set[str] = set()  # nodes whose replies to the current attempt have already been processed
 
     def begin(self, map: StoreMap) -> None:
-        """Start the request again with a new list of servers, and forget all earlier answers."""
+        """Start or restart this quorum read or write with the server list ``map``, discarding all earlier replies."""
         self._map = map
 
     def requests(self, health: NodeHealth) -> NodeRequests:
-        """Return the requests to send next to each server."""
+        """Return the next requests of this quorum read or write, by server name. ``health`` says
+        which servers are slow or down.
+        """
         raise NotImplementedError
 
     def hedge(self, health: NodeHealth) -> NodeRequests:
-        """Return requests to more servers, because the first ones are slow."""
+        """Return hedged requests: extra requests for further servers, to send when those asked first are slow.
+        By default there are none.
+        """
         return {}
 
     def enough(self, answers: Answers) -> bool:
-        """Count the new answers, and return whether they are enough."""
+        """Process the servers' ``answers`` that were not counted yet, and return whether to stop waiting: a quorum has
+        answered, or a server knows a newer list of servers.
+        """
         for name, answer in answers.items():
             if name not in self._counted:
                 self._counted.add(name)
@@ -95,22 +105,25 @@ class QuorumPoll:
 
     @property
     def settled(self) -> bool:
-        """Whether enough servers have answered."""
+        """Whether enough servers have answered to decide the outcome of this quorum request."""
         raise NotImplementedError
 
     @property
     def lacking(self) -> set[str]:
-        """The servers whose answers are still missing for a majority."""
+        """The names of the servers that still have to answer for this request to reach its quorum."""
         raise NotImplementedError
 
     def _count(self, name: str, replies: Sequence[Any]) -> None:
-        """Count the reply of a server towards the majority."""
+        """Count the replies of the server ``name`` towards this request's quorum."""
         # If the request failed, `replies` contains only the error.
         raise NotImplementedError
 
     def _valid(self, name: str, reply: Any) -> Any:
-        """Return a server's reply if it carried out the request, else None."""
-        # Raise an error if the node knows a newer list of the store's nodes than this client.
+        """Return ``reply`` if the server ``name`` carried out the request. Otherwise record why
+        it did not, and return None.
+        """
+        # If the server refused the request because this client's list of the store's servers is outdated,
+        # `LaterEpoch` is raised instead.
         if type(reply) in _RESULTS:
             return reply
         if isinstance(reply, NodeRefusal) and reply.why == LATER:
@@ -119,7 +132,10 @@ class QuorumPoll:
         return None
 
     def _has_vote(self, name: str, state: str) -> bool:
-        """Return whether the answer of a server in this state counts for a majority."""
+        """Return whether a server's answer counts towards the quorum, given its ``state``.
+
+        It does not if the server is new or has lost its data, and has not been refilled yet.
+        """
         if state == EMPTY:
             self.troubles[name] = ForgotData(
                 f"node {name} was restarted, lost its data or is new, and the other nodes have not filled it yet"
@@ -130,7 +146,7 @@ class QuorumPoll:
 class ReadPoll(QuorumPoll):
     """A read of some keys from a majority of the servers that keep them."""
 
-    # `found` contains, for each key, the records by node.
+    # `found` has one dictionary for each key, which maps each node that answered to the record that it returned.
 
     hedges = True
 
@@ -138,8 +154,9 @@ class ReadPoll(QuorumPoll):
         super().__init__()
         self.keys = keys
         self._heads, self._spread = heads, spread
-        self._outdated: set[str] = set()  # nodes that do not know the current store map yet
-        self._poor: set[str] = set()  # nodes to ask last, because their answers did not count
+        # Nodes that replied with an older version of the store's node list than this client has.
+        self._outdated: set[str] = set()
+        self._poor: set[str] = set()  # nodes to ask last on a retry, because they gave no usable reply before
         self._waited = False
 
     def begin(self, map: StoreMap) -> None:
@@ -147,7 +164,8 @@ class ReadPoll(QuorumPoll):
         self._sets = [map.sets(key.partition) for key in self.keys]
         self.found: list[dict[str, Record]] = [{} for _ in self.keys]
         self._pending = dict.fromkeys(range(len(self.keys)))
-        # Records of nodes that may have missed writes. They count only if too few other nodes answer.
+        # Answers from nodes that may have missed writes are set aside here. They are used only if
+        # too few other nodes answer.
         self._fallback: list[tuple[str, Sequence[int], Sequence[Record]]] = []
         self._sent: dict[str, list[int]] = {}
 
@@ -156,8 +174,10 @@ class ReadPoll(QuorumPoll):
         return self.hedge(health)
 
     def hedge(self, health: NodeHealth) -> NodeRequests:
-        """Return requests to more servers, because the first ones are slow."""
-        # No node is asked twice in one round.
+        """Return read requests to additional replicas, by server, because the servers that were asked first
+        are slow (hedged requests).
+        """
+        # Nodes that were already asked in this attempt of the read are not asked again.
         self._health, self._incarnations = health, health.incarnations
         self.troubles.update(health.barred)
         for name in self._poor:
@@ -176,8 +196,8 @@ class ReadPoll(QuorumPoll):
                         lacking -= 1
                         keys = chosen.setdefault(name, [])
                         if not keys or keys[-1] != index:
-                            # A node can be among the old and the new nodes of a partition that moves, so the key may be
-                            # listed already.
+                            # While a partition is being moved, a node can be in both its old and its new set of
+                            # replicas. The check above avoids asking that node for the same key twice.
                             keys.append(index)
         self._sent.update(chosen)
         return {name: self._request(name, keys) for name, keys in chosen.items()}
@@ -211,9 +231,13 @@ class ReadPoll(QuorumPoll):
         return marker
 
     def _is_known(self, name: str, marker: NodeMarker) -> bool:
-        """Return False if a server had data before, and now looks like a new one."""
-        # The node has probably lost its data. Its answers do not count until the background maintenance has examined
-        # it.
+        """Return False if the server ``name`` seems to have lost its data, and True otherwise.
+
+        A loss is assumed if this client has seen the server in use, but the state that it now reports
+        (``marker``) is that of a new server.
+        """
+        # A server that looks new again has probably lost its data. Its replies do not count towards a quorum until the
+        # store's background maintenance has examined it.
         if marker.began_as != NEW or self._incarnations.get(name, marker.incarnation) == marker.incarnation:
             return True
         self.troubles[name] = ForgotData(f"node {name} seems to have lost its data")
@@ -224,21 +248,26 @@ class ReadPoll(QuorumPoll):
             found = self.found[index]
             found[name] = record
             sets, needed = self._sets[index], self._map.read
-            # A key that does not move has one set of nodes, and only these were asked.
+            # A key that is being moved needs a quorum in both its old and its new set of nodes. Any other key has only
+            # one set, and no other nodes were asked, so counting the answers is enough.
             if len(found) >= needed and (len(sets) == 1 or all(len(found.keys() & names) >= needed for names in sets)):
                 self._pending.pop(index, None)
 
     def end(self) -> None:
         """Stop waiting for the servers that have not answered yet."""
-        # If too few nodes answered, also count the answers of nodes that may have missed writes.
+        # If there is no quorum yet, fall back on the replies that were set aside because their
+        # nodes may have missed writes.
         silent = self._sent.keys() - self._counted
         self._poor |= silent
         super().end()
-        # A node of a cache that missed writes may return an old value. So wait for the silent nodes once more.
+        # If the store is used as a cache, a node that has missed writes may return a stale value. Before falling back
+        # on such a reply, give the nodes that have not answered one more chance.
         waits = bool(silent) and not self._map.strict and not self._waited
         self._waited = self._waited or waits
         if self._pending and not waits:
-            # In a strict store, such nodes still have every write that they have confirmed, so their records count.
+            # Too few up-to-date nodes have replied, so also use the replies of nodes that may have missed
+            # writes. Unless the store is a cache, those nodes still have every write that they acknowledged, so
+            # they count towards a quorum.
             for name, keys, records in self._fallback:
                 self._add(name, keys, records)
         self._fallback.clear()

@@ -32,7 +32,8 @@ SAME_MS = -1
 class WriteItem(NamedTuple):
     """A value to write to a key, or None to delete the key."""
 
-    # `expires_ms` is in milliseconds since 1970, by the clocks of the nodes; 0 for never. `cas` also takes `SAME_MS`.
+    # `expires_ms` is the expiry time in milliseconds since 1970, by the servers' clocks, or 0 for never. In a
+    # compare-and-set (`cas`) it may also be `SAME_MS`, which keeps the current expiry time.
 
     key: bytes
     value: bytes | None
@@ -40,11 +41,11 @@ class WriteItem(NamedTuple):
 
 
 class RegisterProtocol:
-    """The operations that read and write the keys of a store on several servers."""
+    """The client side of a replicated store's protocol: the quorum reads and writes of its keys."""
 
-    # Each operation is a generator, which yields the requests to send to the nodes. `until` is the time at which an
-    # operation has to end, by the clock `health.now`. `wall_ms` returns the time in milliseconds since 1970, by the
-    # clocks of the nodes.
+    # Each operation is a generator that yields the requests to send to the nodes. Its argument `until` is its
+    # deadline, on the clock `health.now`. The function `wall_ms` returns the Unix time in milliseconds
+    # according to the nodes' clocks.
 
     def __init__(
         self,
@@ -57,11 +58,13 @@ class RegisterProtocol:
     ) -> None:
         self._context = PollingContext(map, health, wall_ms=wall_ms, random=random, fail_fast=fail_fast)
         self.wall_ms = wall_ms
-        self._last_counter = 0  # the counter of this client's last write to a cache
+        # Some writes take their version stamp from the clock. This is the counter in the last
+        # such stamp of this client.
+        self._last_counter = 0
 
     @property
     def map(self) -> StoreMap:
-        """The latest list of the store's servers, which also says which of them keep a key."""
+        """The latest configuration of the store: its servers, and which of them keep each key."""
         return self._context.map
 
     @map.setter
@@ -73,7 +76,7 @@ class RegisterProtocol:
         """The servers that operations do not wait for now, because they did not answer lately."""
         return self._context.given_up
 
-    # -- reads
+    # The following methods read values from the store.
 
     def get(self, key: bytes, until: float, *, spread: bool = False) -> Operation[Record]:
         """Return the newest value of a key."""
@@ -105,7 +108,7 @@ class RegisterProtocol:
         (heads,) = yield from run.read([record_key], heads=True)
         return (yield from caspaxos.read(run, record_key, highest_stamp(heads.values()), token))
 
-    # -- writes
+    # The following methods write keys.
 
     def set(self, item: WriteItem, until: float) -> Operation[WriteStamp]:
         """Write the value of a key, and return the version of the write."""
@@ -172,10 +175,11 @@ class RegisterProtocol:
         always: bool = False,
     ) -> Operation[Record | None]:
         """Replace the value of a key by what the function ``change`` returns for it, in one atomic step."""
-        # `change` is called with None if there is no value, and may be called several times. If it returns None,
-        # nothing is written, and this returns None; otherwise the new record. `always` says that it never returns None,
-        # which saves a round trip. In a cache, the step is atomic unless a node of the key has just failed or come
-        # back.
+        # `change` receives the current record, or None if the key has no value, and may be called several
+        # times. If it returns None, nothing is written and the result is None; otherwise the result is the new
+        # record. Pass `always=True` if `change` never returns None, which saves a round trip. If the store is
+        # configured as a cache (its quorums need not overlap), the update is atomic unless one of the key's
+        # nodes has just failed or come back.
         if self.map.strict and self.map.replicas > 1:
             highest = NONE
             if not always:
@@ -218,13 +222,18 @@ class RegisterProtocol:
     def copy_in(
         self, copies: Sequence[tuple[bytes, bytes | None, int]], rules: CopyRules, until: float
     ) -> Operation[list[str]]:
-        """Write imported values into the store. Return the outcome of each."""
-        # `copies` contains keys, values, and times of expiry in milliseconds since 1970 (0 for never).
+        """Write the imported values in ``copies`` to the store, overwriting existing data only as ``rules`` allow.
+
+        Return an outcome for each: "written", "same" (the store already had it) or "kept" (the store kept
+        its own value or deletion).
+        """
+        # Each item of `copies` is a tuple of a key, a value, and an expiry time in
+        # milliseconds since 1970 (0 for never).
         keys = self._record_keys([key for key, _, _ in copies])
         items = [(key, value, expires_ms) for key, (_, value, expires_ms) in zip(keys, copies, strict=True)]
         return (yield from copies_of.copy_in(self._context.begin(until), items, rules))
 
-    # -- steps
+    # The following methods are helpers for the operations above.
 
     def _live(self, record: Record) -> Record | None:
         return None if record.value_at(self.wall_ms()) is None else record
@@ -250,7 +259,8 @@ class RegisterProtocol:
                     if votes.overtaken or votes.lost:
                         late[index] = votes.highest
                         if self.map.strict and not votes.nowhere:
-                            # An earlier try may have been stored, and replaced by another client since.
+                            # Some node may have stored this failed write before another client overwrote it. Simply
+                            # writing again could apply it twice, so finish it as a conditional write (CASPaxos).
                             change = caspaxos.ConditionalWrite(records[index].value, records[index].expires_ms)
                             change.refused(records[index].stamp, votes)
                             records[index] = yield from caspaxos.write(run, keys[index], change, late.pop(index))
@@ -280,8 +290,9 @@ class RegisterProtocol:
         map = self.map
         if not map.strict:
             raise Unsupported(
-                f"{what} does not work in a cache; it needs read + write > replicas and 2 * write > replicas, and the "
-                f"store {map.name!r} has replicas={map.replicas}, write={map.write}, read={map.read}"
+                f"{what} does not work in a cache, that is, a store whose quorums need not overlap: the store "
+                f"{map.name!r} has replicas={map.replicas}, write={map.write}, read={map.read}, but this "
+                "operation needs read + write > replicas and 2 * write > replicas"
             )
         return RecordKey(map.partition(key), key), self._context.begin(until)
 

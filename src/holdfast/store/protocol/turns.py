@@ -26,7 +26,11 @@ PAUSE_S, MOST_PAUSE_S = 0.001, 0.02
 
 
 class Turn(NamedTuple):
-    """The turn of one client to change a key, while other clients wait."""
+    """A client's place in a queue for updating ``key``.
+
+    Clients that update the same key take turns, so that their writes do not conflict. ``node`` is the
+    server that keeps the queue.
+    """
 
     node: str
     key: RecordKey
@@ -34,7 +38,10 @@ class Turn(NamedTuple):
 
 
 def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
-    """Wait until no other client changes a key. Raise `Unavailable` if that takes too long."""
+    """Join the queue of clients that want to update ``key``, and wait for this client's turn.
+
+    Raises `Unavailable` if the turn does not come before the operation's deadline.
+    """
     context = run.context
     health, names = context.health, context.map.sets(key.partition)[0]
     node = next((name for name in names if health.is_well(name) and name not in health.barred), names[0])
@@ -48,7 +55,8 @@ def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
         if run.left_s <= 0:
             yield from end(turn)
             raise Unavailable(
-                f"store {context.map.name!r}: nothing was written, since other clients changed the key all the time"
+                f"store {context.map.name!r}: nothing was written, since other clients kept changing the key "
+                "until the time limit was reached"
             )
         ahead: int = answer[0]
         tries, last = (tries + 1 if ahead == last else 1), ahead
@@ -57,7 +65,9 @@ def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
 
 
 def end(turn: Turn) -> Operation[None]:
-    """Let the next client change the key."""
+    """End this client's turn in the queue of clients that want to update the same key, so
+    that the next one can proceed.
+    """
     yield Round({turn.node: (EndTurn(turn.key, turn.client),)}, _at_once, 1.0)
 
 

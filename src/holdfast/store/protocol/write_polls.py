@@ -26,8 +26,8 @@ KeyedRecord = tuple[RecordKey, Record]
 class VoteCount:
     """A count of the servers that accepted or refused a request about one key."""
 
-    # The request succeeds when `needed` of the key's nodes have accepted it. While the key moves to other nodes, `sets`
-    # contains the old and the new nodes, and `needed` nodes of each group have to accept the request.
+    # The request succeeds when `needed` of the key's nodes have accepted it. While the key is being moved to other
+    # nodes, `sets` holds two groups of nodes, the old and the new, and `needed` nodes of each group must accept it.
 
     __slots__ = (
         "_may_have",
@@ -53,8 +53,11 @@ class VoteCount:
         self.begin(sets, needed)
 
     def begin(self, sets: Sets, needed: int) -> None:
-        """Start the count again, to repeat the request."""
-        # The nodes that may already have accepted the write are still remembered.
+        """Reset the tally of accepting and refusing servers for a new attempt at the request.
+
+        The attempt succeeds once ``needed`` servers in each of the replica sets in ``sets`` have accepted it.
+        """
+        # Only the counts are reset. The record of which nodes may have stored the write in an earlier attempt is kept.
         self.sets, self.needed = sets, needed
         self.names = sets[0] if len(sets) == 1 else tuple(dict.fromkeys(name for names in sets for name in names))
         self.yes: set[str] = set()
@@ -64,11 +67,11 @@ class VoteCount:
 
     @property
     def nowhere(self) -> bool:
-        """Whether certainly no server has accepted the write."""
+        """Whether the write is certainly stored nowhere, because no server can have accepted it."""
         return not self._may_have
 
     def sent(self, name: str) -> None:
-        """Record that the write is being sent to a server."""
+        """Record that the write is being sent to the server ``name``, which from now on may have stored it."""
         if name in self._may_have:
             self._sent_once.discard(name)
         else:
@@ -76,7 +79,12 @@ class VoteCount:
             self._may_have.add(name)
 
     def count(self, name: str, outcome: str, highest: WriteStamp | None, *, has_vote: bool) -> None:
-        """Count the answer of a server to a write."""
+        """Count the reply of the server ``name`` towards the quorum of a write.
+
+        ``outcome`` says whether the server accepted or refused the write. ``highest`` is the highest version stamp that
+        it reported for the key, if any. ``has_vote`` is false for a server that is new or has lost its data, whose
+        acceptance does not count.
+        """
         if highest is not None:
             self.highest = max(self.highest, highest)
         if outcome == FENCED:
@@ -94,8 +102,9 @@ class VoteCount:
             )
 
     def not_done(self, name: str) -> None:
-        """Record that a server did not execute the last request to write."""
-        # The node may still have stored the value at an earlier request.
+        """Record that the server ``name`` is known not to have executed the latest attempt of this write."""
+        # If the write was sent to this server only once, the server cannot have the value. Otherwise an earlier
+        # attempt may have stored it.
         if name in self._sent_once:
             self._may_have.discard(name)
 
@@ -103,8 +112,8 @@ class VoteCount:
 class WritePoll(QuorumPoll):
     """A write of values, which succeeds when a majority of each key's servers has accepted it."""
 
-    # `votes` counts the answers for each record. Records for a node that is unavailable or refuses writes are sent to
-    # another node, which delivers them later (hinted handoff).
+    # `votes` counts, for each record, the servers that have accepted or refused it. Records for a server that is
+    # unavailable or refuses writes are sent to another server, which delivers them later (hinted handoff).
 
     def __init__(self, records: Sequence[KeyedRecord]) -> None:
         super().__init__()
@@ -137,7 +146,8 @@ class WritePoll(QuorumPoll):
         if away:
             self._send_if_needed(away)
         if self._first:
-            # A server without free memory refuses writes but accepts deletions, so ask such nodes as well.
+            # A server that is out of memory refuses writes, but accepts deletions. So send it the request anyway, and
+            # also ask another server to keep a copy for later delivery to it (hinted handoff).
             for name in health.refusing.intersection(self._sent):
                 away.setdefault(name, []).extend(self._sent[name])
         requests: dict[str, list[NodeRequest]] = {}
@@ -151,7 +161,9 @@ class WritePoll(QuorumPoll):
         return requests
 
     def _send_if_needed(self, away: dict[str, list[int]]) -> None:
-        """Also write to servers that seem unavailable, if the other ones are too few for a majority."""
+        """Send a write to servers that seem unavailable (``away``) after all, if it cannot
+        reach a majority without them.
+        """
         for index in {index for indexes in away.values() for index in indexes}:
             votes = self.votes[index]
             if any(sum(index not in away.get(name, ()) for name in names) < votes.needed for names in votes.sets):
@@ -163,12 +175,16 @@ class WritePoll(QuorumPoll):
     def _add_hints(
         self, requests: dict[str, list[NodeRequest]], health: NodeHealth, name: str, indexes: Sequence[int]
     ) -> None:
-        """Ask other servers to keep writes for an unavailable server, and to deliver them later."""
+        """Arrange a hinted handoff: add requests that ask other servers to keep the writes meant for the unavailable
+        server ``name``, and to deliver them later.
+        """
         hints: dict[str, list[KeyedRecord]] = {}
         for index in indexes:
             record = self.records[index]
             others = self._map.spares(record[0].partition)
-            # Clients of a cache must learn that this node missed a write, so any other node of the key may record that.
+            # A write for an unavailable server is normally kept by a server that is not a replica of the key. In a
+            # store that is configured as a cache, the key's other replicas may keep it too, because clients must learn
+            # that the server missed a write.
             if not self._map.strict:
                 others = (*others, *(other for other in self.votes[index].names if other != name))
             able = (other for other in others if other not in health.refusing and not health.is_away(other))
@@ -193,7 +209,8 @@ class WritePoll(QuorumPoll):
         for index, outcome, highest in zip(indexes, reply.outcomes, reply.highest, strict=True):
             votes = self.votes[index]
             if outcome == FENCED and not self._map.strict:
-                # In a cache, a fence only says that the node has something newer (see `cache_updates`).
+                # FENCED normally means that the node refused the write as outdated. In a store that is configured as a
+                # cache, it only means that the node already has something newer for the key (see `cache_updates`).
                 outcome = NEWER
             votes.count(name, outcome, highest, has_vote=has_vote)
             if votes.won or votes.lost:
@@ -214,9 +231,12 @@ class WritePoll(QuorumPoll):
 
 
 class FencePoll(QuorumPoll):
-    """A request to the servers of a key to refuse writes with an older version."""
+    """The prepare phase of a conditional write: a request to a key's replicas to reject writes older
+    than the version ``fence``.
+    """
 
-    # It succeeds when a write quorum agrees. `promised` contains the records of the nodes that agreed.
+    # The request succeeds once a write quorum of the servers has agreed. `promised` maps each server that agreed to its
+    # current record for the key.
 
     def __init__(self, key: RecordKey, fence: WriteStamp) -> None:
         super().__init__()
@@ -243,7 +263,9 @@ class FencePoll(QuorumPoll):
 
     @property
     def newest(self) -> tuple[Record, bool]:
-        """The newest value on the servers that have answered, and whether all of them have it."""
+        """A pair: the key's newest record among the servers that have promised to refuse older writes, and whether all
+        of these servers have that record.
+        """
         newest = max(self.promised.values(), key=lambda record: record.stamp)
         return newest, all(record.stamp == newest.stamp for record in self.promised.values())
 

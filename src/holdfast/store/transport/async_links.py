@@ -21,7 +21,9 @@ T = TypeVar("T")
 
 
 class AsyncRoundProgress(RoundProgress):
-    """The progress of requests to several servers, for use in an asyncio task."""
+    """A tracker for a batch of requests sent to several of a store's servers at once, on which an asyncio
+    task can wait for replies.
+    """
 
     __slots__ = ("_event", "_loop")
 
@@ -39,7 +41,9 @@ class AsyncRoundProgress(RoundProgress):
             self._event.set_result(None)
 
     async def wait(self) -> None:
-        """Wait until a server has answered, or has taken so long that another one should be asked."""
+        """Wait until one of the servers replies, or until it is time to give up or to send the
+        request to an additional server.
+        """
         self._event = self._loop.create_future()
         timer = self._loop.call_later(self.wait_s(), self._wake)
         try:
@@ -53,7 +57,7 @@ class AsyncStoreLink:
     """The connections of one event loop to the servers of a store."""
 
     def __init__(self, servers: NodeServers, newer_map: Callable[[int], Awaitable[StoreMap]]) -> None:
-        """Prepare connections to the servers of a store, which open at their first use."""
+        """Set up the connections to a store's ``servers`` without any I/O. Each one is opened on first use."""
         # `newer_map` returns the latest store map. It is called when a node reports that the present map is outdated.
         self._servers, self._newer_map = servers, newer_map
         self._start()
@@ -65,15 +69,20 @@ class AsyncStoreLink:
         self._closed = False
 
     async def run(self, operation: Operation[T], until: float) -> T:
-        """Run an operation on the store's servers, and return its result."""
-        # `until` is the monotonic time at which it has to end.
+        """Run ``operation``, a generator that yields requests for the store's servers: send the requests, pass it the
+        replies, and return its result.
+        """
+        # `until` is the operation's deadline, on the monotonic clock.
         if self._closed:
             raise Misuse("this store is closed")
         return await run_async(operation, partial(self._exchange, until))
 
     async def _exchange(self, until: float, step: Round | FetchNewMap) -> Any:
-        """Send requests to several servers, and return the answers."""
-        # If `step` asks for the latest list of the store's nodes (`FetchNewMap`), return that instead.
+        """Carry out one step of a store operation: send its requests to their servers in parallel, and return the
+        answers that arrive by the time ``until``.
+        """
+        # If `step` is a `FetchNewMap` instead of a batch of requests, fetch and return the latest
+        # list of the store's nodes.
         if type(step) is FetchNewMap:
             return await self._newer_map(step.epoch)
         assert type(step) is Round

@@ -52,16 +52,12 @@ def _checked(replies: list[Any]) -> list[Any]:
 class InvalidationSubscriber(NodeSubscribers[str]):
     """Removes keys from a cache when Redis servers report that they were written. Each server has its own thread."""
 
-    # The values of these keys are removed from the cache.
-
     def __init__(self, servers: NodeServers, cache: ValueCache) -> None:
         super().__init__(servers.targets, InvalidationSubscription(servers.name, cache))
 
 
 class AsyncInvalidationSubscriber(AsyncNodeSubscribers[str]):
     """Removes keys from a cache when Redis servers report that they were written. Each server has its own task."""
-
-    # The values of these keys are removed from the cache.
 
     def __init__(self, servers: NodeServers, cache: ValueCache) -> None:
         super().__init__(servers.targets, InvalidationSubscription(servers.name, cache))

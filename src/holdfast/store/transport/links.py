@@ -38,12 +38,16 @@ class StoreConnections:
         self._servers, self._newer_map = servers, newer_map
         self._redis: NodeConnections[str] | None = None
         self._pack: Callable[..., PackedRequest]
-        self._replies: dict[str, NodeReplies] = {}  # maps a node to its replies in the current round
-        self._unsent: set[str] = set()  # nodes that get their requests as soon as they are connected
+        # Maps a node to the replies that it has sent so far for the current batch of requests.
+        self._replies: dict[str, NodeReplies] = {}
+        self._unsent: set[str] = set()  # nodes whose requests cannot be sent until their connection is open
 
     def exchange(self, step: Round | FetchNewMap) -> Any:
-        """Send requests to several servers, and return the answers."""
-        # If `step` asks for the latest list of the store's nodes (`FetchNewMap`), return that instead.
+        """Send one round of requests to the store's servers, wait until enough have answered or the time is up, and
+        return the answers by server.
+        """
+        # A `FetchNewMap` step sends no requests to the servers. It returns the latest list of
+        # the store's nodes instead.
         if type(step) is FetchNewMap:
             return self._newer_map(step.epoch)
         assert type(step) is Round
@@ -99,7 +103,9 @@ class StoreConnections:
         return self._redis
 
     def _receive(self, progress: RoundProgress, wait_s: float) -> None:
-        """Wait for a reply or a new connection."""
+        """Wait up to ``wait_s`` seconds for a server to reply or for a connection attempt to finish, and record
+        the results in ``progress``.
+        """
         redis, pending = self._redis, progress.pending
         if redis is None:
             time.sleep(wait_s)
@@ -139,12 +145,14 @@ class StoreConnections:
         if error is not None:
             progress.received(node, error)
 
-    # -- what the pool asks
+    # The following methods are called by the connection pool.
 
     def is_fresh(self) -> bool:
-        """Return True, since connections to a store's servers are opened again when they break."""
+        """Tell the connection pool that these connections can be reused. The result is always True, because broken
+        connections to a store's servers are reopened automatically.
+        """
         if self._redis is not None:
-            # Late replies show how healthy the nodes are, so read them, too.
+            # Read any replies that arrived after their operation had ended, because they show that a node is alive.
             for node, index, reply in self._redis.receive(0.0):
                 if index == PROGRESS and reply:
                     self._servers.health.mark_alive(node)
@@ -165,8 +173,9 @@ class StoreLink:
     """The connections of one process to the servers of a store, shared by all threads."""
 
     def __init__(self, servers: NodeServers, newer_map: Callable[[int], StoreMap]) -> None:
-        """Prepare connections to the servers of a store, which open at their first use."""
-        # `newer_map` returns the latest store map. It is called when a node reports that the present map is outdated.
+        """Set up the connections to a store's ``servers``. Each connection is opened when it is first used."""
+        # `newer_map` returns the store's latest list of nodes. It is called when a node reports that this
+        # client's list is outdated.
         self._servers, self._newer_map = servers, newer_map
         self._start()
 
@@ -196,7 +205,9 @@ class StoreLink:
         return result
 
     def catch_up(self) -> None:
-        """Read late replies, because they may show that a server has refused a write."""
+        """Read the replies that slow servers sent after their operations had already returned. Such a late reply may
+        show that a server refused a write.
+        """
         self._pool.check_idle()
 
     def close(self) -> None:

@@ -78,9 +78,10 @@ class NodeVitals:
         self.mean_s = FIRST_S
         self.deviation_s = FIRST_S / 2
         self.answered_at = -math.inf
-        self.failures = 0  # the number of failures in a row
+        self.failures = 0  # the number of consecutive failed requests to this server
         self.error: Exception | None = None
-        self.openings = 0  # how often in a row the circuit breaker has opened
+        # How many times in a row the circuit breaker has tripped and suspended requests to this server.
+        self.openings = 0
         self.try_again_at = 0.0
         self.is_on_trial = False  # whether one request was let through to test the node
         self.detector = FailureDetector(PROBE_S)
@@ -93,7 +94,8 @@ class NodeVitals:
 class NodeHealth:
     """What a client knows about the speed and the failures of a store's servers."""
 
-    # `max_ejected` is the largest share of the nodes that may be avoided at a time.
+    # `max_ejected` is the largest fraction of the nodes that may be left out of requests at the same time
+    # because they keep failing.
 
     def __init__(
         self,
@@ -105,7 +107,10 @@ class NodeHealth:
         most_try_s: float = MOST_TRY_S,
     ) -> None:
         if not 0 <= max_ejected <= 1:
-            raise Misuse(f"max_ejected must be a share of the nodes, from 0 to 1, not {max_ejected!r}")
+            raise Misuse(
+                "max_ejected (the largest fraction of the nodes that may be avoided after failures) must be from "
+                f"0 to 1, not {max_ejected!r}"
+            )
         self.now, self._random = now, random
         self._max_ejected, self._most_try_s = max_ejected, most_try_s
         self._all = {name: NodeVitals() for name in names}
@@ -122,12 +127,14 @@ class NodeHealth:
         self._saved_retries = MOST_SAVED
 
     def update(self, names: Iterable[str]) -> None:
-        """Replace the list of servers, but keep what is known about the remaining ones."""
+        """Set the servers whose health is tracked to ``names``, keeping the statistics of those
+        that were already tracked.
+        """
         self._all = {name: self._all.get(name) or NodeVitals() for name in names}
         self._down = {name: vitals for name, vitals in self._all.items() if vitals.openings}
         self.refusing = self.refusing.intersection(self._all)
 
-    # -- events
+    # The following methods record the outcome of each request to a server.
 
     def answered(self, name: str, took_s: float) -> None:
         """Record that a server has answered a request, and how many seconds it took."""
@@ -146,7 +153,8 @@ class NodeHealth:
         vitals = self._all.get(name)
         if vitals is not None and vitals.failures:
             if vitals.openings:
-                # The node has missed writes, so read from others until it is repaired.
+                # This client stopped sending requests to the node after repeated failures (its circuit breaker was
+                # open), so the node missed writes. Prefer other nodes for reads until it has been repaired.
                 self.set_aside(name, 3 * PROBE_S)
             vitals.failures = vitals.openings = 0
             vitals.is_on_trial, vitals.error = False, None
@@ -159,7 +167,8 @@ class NodeHealth:
             return
         now = self.now()
         if vitals.probed_at is not None:
-            # One outage must not make long silences look normal, so limit the length that counts.
+            # Cap the interval that the failure detector learns from. Otherwise a single outage would teach it
+            # that long silences are normal.
             longest_s = vitals.detector.silence_s(THRESHOLD)
             vitals.detector.learn(min(now - vitals.probed_at, longest_s))
         vitals.probed_at = now
@@ -197,7 +206,7 @@ class NodeHealth:
                 self.refusing |= {name}
 
     def missed_write(self, name: str) -> None:
-        """Record that a server did not confirm a write, and so may lack it."""
+        """Record that the server ``name`` did not acknowledge a write, so its data may be out of date."""
         vitals = self._all.get(name)
         if vitals is not None:
             vitals.missed_at = self.now()
@@ -208,13 +217,13 @@ class NodeHealth:
             self.refusing -= {name}
 
     def set_aside(self, name: str, for_s: float = FRESH_S) -> None:
-        """Prefer other servers for reads during the next seconds."""
+        """Avoid the server ``name`` for the next ``for_s`` seconds, so that reads prefer other servers."""
         vitals = self._all.get(name)
         if vitals is not None:
             vitals.aside_until = max(vitals.aside_until, self.now() + for_s)
             self._aside_until = max(self._aside_until, vitals.aside_until)
 
-    # -- which node to ask
+    # The following methods decide which nodes to send requests to, and in which order.
 
     def is_away(self, name: str) -> bool:
         """Return whether a server gets no requests now, because it failed recently."""
@@ -227,7 +236,7 @@ class NodeHealth:
 
     def is_suspect(self, name: str) -> bool:
         """Return whether reads should avoid a server, because it does not answer or may have missed writes."""
-        # That is so if the node does not answer, refuses writes, or may have missed writes.
+        # Reads also avoid a server while it refuses writes.
         vitals = self._all.get(name)
         if vitals is None:
             return False
@@ -239,7 +248,9 @@ class NodeHealth:
         )
 
     def is_current(self, name: str) -> bool:
-        """Return whether a server has probably missed no write, so that a cache may read from it."""
+        """Return whether the server ``name`` has probably received all writes. If so, a store that is used as a cache
+        may trust the values that it returns.
+        """
         if self.all_well:
             return True
         vitals = self._all.get(name)
@@ -276,7 +287,9 @@ class NodeHealth:
         return sorted(names, key=lambda name: (name in away, self.is_suspect(name)))
 
     def quickest(self, names: Sequence[str]) -> Sequence[str]:
-        """Return these servers in a random order that favours fast ones."""
+        """Return the servers ``names`` in the order in which to ask them: randomized, but with
+        faster ones likely to be first.
+        """
         # Nodes that do not answer, or may have missed writes, come last.
         away, since = self._left_out(), self.now() - FRESH_S
 
@@ -287,7 +300,7 @@ class NodeHealth:
 
         return sorted(names, key=rank)
 
-    # -- how long to wait
+    # The following methods decide how long to wait for a node's answer.
 
     def usual_s(self, name: str) -> float:
         """Return the number of seconds within which a server nearly always answers."""
@@ -295,7 +308,9 @@ class NodeHealth:
         return LEAST_HEDGE_S if vitals is None else max(LEAST_HEDGE_S, vitals.mean_s + 4 * vitals.deviation_s)
 
     def try_s(self, names: Iterable[str]) -> float:
-        """Return how many seconds to wait for these servers before the next attempt."""
+        """Return the timeout in seconds for one attempt of a request to the servers ``names``, based on how long the
+        slowest of them usually takes.
+        """
         usual_s = max(map(self.usual_s, names), default=FIRST_S)
         return min(self._most_try_s, max(LEAST_TRY_S, 3 * usual_s))
 
@@ -307,13 +322,13 @@ class NodeHealth:
         return min(MOST_CONNECT_S, max(LEAST_CONNECT_S, CONNECT_ROUND_TRIPS * self.usual_s(name)))
 
     def count_request(self) -> None:
-        """Count a request. More requests allow more retries."""
+        """Credit the retry budget for a new request: each request earns a fraction of one retry, up to a limit."""
         if self._saved_retries < MOST_SAVED:
             self._saved_retries += RETRIES
 
     def may_retry(self) -> bool:
         """Return whether a failed request may be repeated. A limit keeps clients from flooding the servers."""
-        # The limit keeps retries from flooding the nodes.
+        # Each retry uses up one unit of a limited budget.
         if self._saved_retries < 1:
             return False
         self._saved_retries -= 1
@@ -321,7 +336,8 @@ class NodeHealth:
 
     def _left_out(self) -> frozenset[str]:
         """Return the servers that get no requests for now, because they failed recently."""
-        # They are never more than a certain share of all nodes. After a pause, the next request tries the node again.
+        # At most the fraction `max_ejected` of all servers is left out. When a server's pause is over, the
+        # next request tries it again.
         if not self._down:
             return frozenset()
         now, size = self.now(), len(self._all)

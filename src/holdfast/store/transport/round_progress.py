@@ -64,12 +64,13 @@ class RoundProgress:
         self._hedge: Callable[[dict[str, Any]], NodeRequests] | None = round.hedge
         self._hedge_at = now + round.hedge_after_s
         self._has_error = False
-        self._must_send: set[str] = set()  # nodes that must get a write, even if enough other nodes confirm the write
+        # These nodes still have to be sent the write request, even if enough other nodes have already confirmed it.
+        self._must_send: set[str] = set()
         self._connect_until = 0.0
         self._late_writes: set[str] = set()  # nodes that were not connected when a write began
-        self._transferring: set[str] = set()  # nodes with a large request or reply under way
+        self._transferring: set[str] = set()  # nodes to or from which a large request or reply is being transferred
 
-    # -- events
+    # The connections call the following methods to report what has happened to the requests.
 
     def sent(self, name: str, size: int = 0) -> None:
         """Record that requests were sent to a server."""
@@ -97,13 +98,16 @@ class RoundProgress:
             until = now + self._health.connect_s(name)
             self.until = min(self._until, max(self.until, until))
             if writes:
-                # The round must not end before this node gets the write.
+                # Do not finish this batch of requests until the connection to this node is open and the
+                # write has been sent to it.
                 self._must_send.add(name)
                 self._connect_until = max(self._connect_until, until)
         self.pending[name] = now
 
     def received(self, name: str, answer: Any) -> None:
-        """Record the answer of a server, or the error if the server failed."""
+        """Record the reply of the server ``name`` to a pending request, and update its health statistics. ``answer`` is
+        an exception if the request failed.
+        """
         sent_at = self.pending.pop(name, None)
         if sent_at is None:
             return
@@ -117,25 +121,31 @@ class RoundProgress:
         else:
             self._health.answered(name, self._health.now() - sent_at)
 
-    # -- what is due
+    # The following methods tell the code that sends the requests whether to stop, to keep waiting for replies,
+    # or to ask further servers.
 
     def is_over(self) -> bool:
-        """Return whether enough servers have answered, or the time is up."""
+        """Return whether to stop waiting for replies to these parallel requests, because enough servers have answered
+        or the deadline has passed.
+        """
         now = self._health.now()
         if now >= self.until:
             return True
         if self._must_send and now < self._connect_until:
             return False
-        # Without requests, this is a pause that lasts until its time is over.
+        # Callers pause by sending an empty batch of requests, which must last until its deadline. So require at least
+        # one answer before treating the batch as fully answered.
         all_answered = not self.pending and self._hedge is None and bool(self.answers)
         return self._round.enough(self.answers) or all_answered
 
     def is_late(self) -> bool:
-        """Return whether the time for waiting is up."""
+        """Return whether the deadline for the servers' answers to these requests has passed."""
         return self._health.now() >= self.until
 
     def wait_s(self) -> float:
-        """Return how many seconds to wait before asking another server."""
+        """Return how many seconds the caller may wait for answers before it has to act, for example to ask
+        another server or to time out.
+        """
         now = self._health.now()
         due = self.until if self._hedge is None else min(self.until, self._hedge_at)
         if self._must_send:
@@ -143,8 +153,9 @@ class RoundProgress:
         return max(0.0, due - now)
 
     def hedge(self) -> NodeRequests | None:
-        """Return requests to more servers, or None if no more answers are needed now."""
-        # A further node is needed if the first ones are slow or have failed, or if their answers do not suffice.
+        """Return hedged requests, which ask additional servers for the same data, or None if none are due now."""
+        # Another server has to be asked if those asked first are slow or have failed, or if
+        # their answers are not enough.
         if self._hedge is None:
             return None
         if self.pending and not self._has_error and self._health.now() < self._hedge_at:
@@ -153,8 +164,9 @@ class RoundProgress:
         return hedge(self.answers)
 
     def finish(self, silent_s: Callable[[str], float]) -> None:
-        """Stop waiting, and record which servers did not answer."""
-        # `silent_s` returns for how many seconds a node has sent nothing although a reply is due; 0 if none is due.
+        """Stop waiting for replies to this batch of requests, and record which servers timed out or missed a write."""
+        # `silent_s(name)` returns how many seconds that node has been silent while it owes a
+        # reply, or 0 if it owes none.
         if self.pending:
             is_late = self._health.now() >= self.until
             for name in self.pending:
@@ -202,8 +214,10 @@ class NodeReplies:
         return self._missing == 0
 
     def answer(self, name: str, run_id: str) -> list[Any] | HoldfastError:
-        """Return the replies of a server, or the error if one of its requests failed."""
-        # `run_id` identifies the running server process.
+        """Parse the replies that the Redis server ``name`` sent to a batch of requests, and return one result per
+        request. If any request failed, return an exception instead.
+        """
+        # `run_id` is the id of the current Redis server process. It changes when the server restarts.
         replies, start = self._replies, 0
         answers: list[Any] = []
         failure: HoldfastError | None = None
@@ -215,7 +229,8 @@ class NodeReplies:
                 answer = error
             start += count
             if type(answer) is RecordsReply or type(answer) is ValuesReply:
-                # The state was written before the server's last restart, which may have lost records.
+                # If the node's marker (its own stored state) has another run ID, the server has restarted since and may
+                # have lost records. Treat its reply as a refusal.
                 if answer.marker is not None and _run_id_in(answer.marker) != run_id:
                     answer = NodeRefusal(UNKNOWN_NODE)
             elif isinstance(answer, HoldfastError):
@@ -230,7 +245,9 @@ def _run_id_in(packed_marker: bytes) -> str:
 
 
 def node_error(name: str, error: HoldfastError, answers: Sequence[Any]) -> HoldfastError:
-    """Return the error for a node that failed to execute one of several requests."""
+    """Return the exception that reports the failure of a whole batch of requests to the node ``name``, given the
+    ``error`` of one of the requests.
+    """
     # `answers` contains the outcome of each request. The error is `Unavailable` if certainly none was carried out, else
     # `OutcomeUnknown`.
     nothing_done = all(isinstance(one, HoldfastError) and not isinstance(one, OutcomeUnknown) for one in answers)

@@ -50,7 +50,8 @@ class NodeServers(NodeGroup[str]):
     """The servers of a store: Redis servers and SQLite files."""
 
     kind = "store"
-    # The server gets this script in advance: if it had to ask for the script, it could execute a write too late.
+    # Load the Lua script for writes in advance. Otherwise the first write would fail with NOSCRIPT and have to be
+    # resent, and might then be executed too late.
     preloaded = (scripts.WRITE_RECORDS,)
 
     def __init__(self, name: str, health: NodeHealth, *, asynchronous: bool) -> None:
@@ -79,13 +80,17 @@ class NodeServers(NodeGroup[str]):
             self._servers[name] = server
         self.health.update(servers)
 
-    # -- what the connections to Redis nodes ask and report
+    # The following methods are callbacks. The generic code that manages connections to several Redis servers calls them
+    # for behaviour that is specific to a store.
 
     def script_suffix(self, identity: ServerIdentity) -> Sequence[bytes]:
         return (run_id_of(identity).encode(),)
 
     def must_run(self, request: Any) -> bool:
-        """Return True, so that writes reach this server even after enough other servers have confirmed them."""
+        """Return True: every request must be executed even if its caller no longer waits for the reply.
+
+        This way a write reaches a slow server even after a quorum of other servers has confirmed it.
+        """
         return True
 
     def connected(self, node: str, identity: ServerIdentity) -> None:
@@ -107,11 +112,13 @@ class NodeServers(NodeGroup[str]):
         if any(sign in text for sign in _NO_WRITES):
             self.health.refused_write(node)
 
-    # -- nodes without connections
+    # Nodes that are SQLite files need no connection, so their requests are executed directly.
 
     def answer(self, node: str, requests: Sequence[NodeRequest]) -> list[Any] | HoldfastError:
-        """Carry out requests on an SQLite file that serves as a store's server, and return the replies."""
-        # Return an error if a request failed, or if the store has no such node.
+        """Execute ``requests`` directly on ``node``, a node of the store that is a local SQLite file instead of a Redis
+        server, and return the replies.
+        """
+        # The error is returned rather than raised if a request fails, or if `node` no longer belongs to the store.
         file = self.files.get(node)
         if file is None:
             return Unavailable(f"node {node!r} does not belong to the store any more")
@@ -144,12 +151,12 @@ def _target_at(url: str, asynchronous: bool) -> RedisTarget:
 def _file_at(url: str, store: str) -> FileNode:
     path = unquote(urlsplit(url).path)
     if not path.strip("/"):
-        raise Misuse(f"{url!r} names no file; a node of a store in a file is sqlite:///path")
+        raise Misuse(f"the node URL {url!r} has no file path: write the URL of a SQLite node as sqlite:///path")
     return FileNode(Path(path), store)
 
 
 class FileNode:
-    """An SQLite file that serves as one of a store's servers."""
+    """A node of the key-value store that keeps its data in a local SQLite file instead of on a Redis server."""
 
     def __init__(self, path: Path, store: str) -> None:
         from ...engines.sqlite.key_values import SqliteKeyValues
@@ -182,7 +189,8 @@ class FileNode:
         try:
             with self.storage.transaction(writes=True):
                 if self._write_failed:
-                    # A full disk refuses only transactions that need more room, so try one. The row soon expires.
+                    # A full disk rejects only transactions that need more space, so test it by writing a row,
+                    # which expires almost at once.
                     self.storage.put("trial", b"", bytes(TRIAL_BYTES), self.storage.now_ms() + 1)
             self._write_failed = False
             if shutil.disk_usage(self._path.parent).free < TRIAL_BYTES:
