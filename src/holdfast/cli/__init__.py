@@ -13,19 +13,22 @@ def main() -> None:
     _prepare_signals()
     try:
         _load()()
-    except KeyboardInterrupt:  # only while modules are imported; the verbs handle later interrupts
+    except KeyboardInterrupt:
+        # Ctrl-C gets here only while modules are being imported. After that, each subcommand handles it itself.
         sys.exit(130)
 
 
 def _prepare_signals() -> None:
-    """Undo what could keep signals from this process."""
+    """Set up SIGCHLD and SIGTERM so that they work even if the parent process ignored SIGCHLD, or this
+    process is PID 1 in a container.
+    """
     if hasattr(signal, "SIGCHLD"):
-        # A process that ignores SIGCHLD, as some programs let others inherit it, does not learn the exit codes of its
-        # children. All commands would seem to succeed.
+        # This process may have inherited an ignored SIGCHLD from its parent. It would then never get the exit codes of
+        # its children, and all commands would seem to succeed.
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     if os.getpid() == 1:
-        # Linux does not end the first process of a container by a signal that it does not handle. The verbs with
-        # locks and children handle SIGTERM themselves, once they have begun.
+        # As PID 1 in a container, this process would ignore SIGTERM unless it had a handler. Subcommands that hold
+        # locks or run child processes install their own handler later.
         signal.signal(signal.SIGTERM, lambda signum, frame: os._exit(128 + signum))
 
 

@@ -63,7 +63,7 @@ def command() -> None: ...
 
 
 class NumberList(ParamType[list[int]]):
-    """The type of an option that takes numbers of processes, separated by commas."""
+    """A click parameter type for a comma-separated list of process counts, such as ``1,4,16``."""
 
     name = "numbers"
 
@@ -99,7 +99,7 @@ class NumberList(ParamType[list[int]]):
     default="2s",
     show_default=True,
     metavar="TIME",
-    help="Measure each way of waiting for TIME with each number of processes.",
+    help="Spend TIME on each measurement, that is, on each waiting strategy with each number of processes.",
 )
 @click.option(
     "--rounds",
@@ -202,7 +202,7 @@ def print_table(rows: Sequence[WaitingRow]) -> None:
 
 
 def results_table(rows: Sequence[WaitingRow]) -> Any:
-    """Return a table with the results of the benchmark, and an empty line between numbers of waiters."""
+    """Return a table of benchmark results, with an empty row wherever the number of waiting processes changes."""
     from .tables import plain_table
 
     titles = [title for title, _ in COLUMNS]

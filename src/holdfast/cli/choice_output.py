@@ -12,7 +12,7 @@ C = TypeVar("C")
 
 
 def show_reasons(choice: RankedChoice[C], criteria: Sequence[Criterion[C]], title: Callable[[C], str]) -> None:
-    """Print why the recommended candidate is the best, and which candidate came second."""
+    """Print why `holdfast choose` recommends the best-ranked candidate, and name the runner-up."""
     best = choice.best
     assert best is not None
     others = len(choice.ranked) - 1
@@ -29,7 +29,7 @@ def show_reasons(choice: RankedChoice[C], criteria: Sequence[Criterion[C]], titl
 
 
 def show_refused(choice: RankedChoice[C], title: Callable[[C], str]) -> None:
-    """Print the options that do not meet the user's requirements, each with the reasons."""
+    """Print the candidates that `holdfast choose` ruled out, each with the requirements that it does not meet."""
     if choice.refused:
         show_text("\nRuled out:")
         for one in choice.refused:
@@ -37,7 +37,9 @@ def show_refused(choice: RankedChoice[C], title: Callable[[C], str]) -> None:
 
 
 def show_nothing_left(choice: RankedChoice[C], title: Callable[[C], str]) -> None:
-    """Print that no candidate meets all requirements, and which ones come closest."""
+    """Print that `holdfast choose` has no candidate that meets all of the user's requirements,
+    and list the closest ones.
+    """
     show_text("Nothing meets all requirements. The closest:")
     fewest = len(choice.refused[0].reasons)
     for one in choice.refused:
@@ -47,7 +49,7 @@ def show_nothing_left(choice: RankedChoice[C], title: Callable[[C], str]) -> Non
 
 
 def show_answers(flags: dict[str, str]) -> None:
-    """Print the user's answers as command line flags, so that the recommendation can be repeated."""
+    """Print the user's answers to `holdfast choose` as command-line flags, which reproduce the same recommendation."""
     show_text("\n" + printable("Answers: " + " ".join(f"{flag} {value}" for flag, value in flags.items())))
 
 

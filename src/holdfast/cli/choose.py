@@ -83,12 +83,16 @@ def command() -> None: ...
 
 @command.command("lock", help=LOCK, short_help="Recommend an engine for locks, and how to take them.")
 @as_options(lock_questions.QUESTIONS)
-@click.option("--measure", is_flag=True, help="Measure locks on your engine now, instead of using the shipped results.")
+@click.option(
+    "--measure",
+    is_flag=True,
+    help="Benchmark locks on your own engine now, instead of using the results that come with holdfast.",
+)
 @click.option("--engine", type=URL, help="Measure this engine, for example redis://host.  [default: the embedded one]")
 @click.option("--json", "as_json", is_flag=True, help="Print the recommendation as JSON.")
 def lock(given: Mapping[str, Any], measure: bool, engine: SecretUrl | None, as_json: bool) -> None:
     if engine is not None and not measure:
-        raise Misuse("--engine is the engine to measure, so it needs --measure; give both")
+        raise Misuse("--engine only selects the server to benchmark, so it needs --measure; give both")
     answers = LockAnswers(**all_answers(lock_questions.QUESTIONS, given))
     measured = shipped_lock_figures()
     if measure:
@@ -104,9 +108,11 @@ def lock(given: Mapping[str, Any], measure: bool, engine: SecretUrl | None, as_j
 def _measured_locks(
     engine: SecretUrl | None, measured: MeasuredLocks, answers: LockAnswers
 ) -> tuple[MeasuredLocks, LockAnswers]:
-    """Measure the speed of locks on the user's engine, and add it to the known speeds.
+    """Benchmark locks on the user's engine for `holdfast choose lock`, and return updated copies of
+    ``measured`` and ``answers``.
 
-    Also return the user's answers, with this engine among those that are already running.
+    ``measured`` gains the new figures. ``answers`` (the user's replies to the command's questions) gains this engine in
+    its set of engines that the user already runs.
     """
     from ..choose.measure_locks import measure
 
@@ -138,10 +144,21 @@ def deployments_of(url: str) -> tuple[str, ...]:
 
 @command.command("ring", help=RING, short_help="Recommend an algorithm that places keys on nodes.")
 @click.option(
-    "--nodes", "-n", type=FILE, metavar="N|FILE|a,b,c", help="The number of nodes, their names, or a file with them."
+    "--nodes",
+    "-n",
+    type=FILE,
+    metavar="N|FILE|a,b,c",
+    help="The nodes to place keys on: their number, a file that lists them, or their names separated by commas.",
 )
 @as_options([one for one in rings.QUESTIONS if one.name != "nodes"])
-@click.option("--measure", is_flag=True, help="Measure the algorithms now, with your nodes and the keys from stdin.")
+@click.option(
+    "--measure",
+    is_flag=True,
+    help=(
+        "Benchmark the algorithms now, with your nodes and with keys read from stdin, instead of using the shipped "
+        "results."
+    ),
+)
 @click.option("--json", "as_json", is_flag=True, help="Print the recommendation as JSON.")
 def ring(given: Mapping[str, Any], nodes: str | None, measure: bool, as_json: bool) -> None:
     named: Mapping[str, Node] = {}
@@ -151,8 +168,8 @@ def ring(given: Mapping[str, Any], nodes: str | None, measure: bool, as_json: bo
     answers = rings.RingAnswers(**all_answers(rings.QUESTIONS, given))
     if answers.replicas > answers.nodes:
         raise Misuse(
-            f"--replicas {answers.replicas} of {answers.nodes} nodes: a key cannot have more copies than there are "
-            "nodes"
+            f"--replicas {answers.replicas} is too many for {answers.nodes} nodes: a key cannot have more "
+            "copies than there are nodes"
         )
     advice = rings.advise(answers, _measured_rings(answers, named, measure))
     from . import choose_ring
@@ -180,7 +197,11 @@ def nodes_of(text: str) -> Mapping[str, Node]:
 
 
 def answers_from(nodes: Mapping[str, Node]) -> dict[str, str]:
-    """Return whether the user's nodes have different weights, and whether they have zones."""
+    """Return the answers to the questions of `holdfast choose ring` that follow from the user's list of nodes.
+
+    "weights" is "yes" if the nodes have different weights, and "zones" is "yes" if any node has a zone.
+    Otherwise the key is left out.
+    """
     weights, zones = {node.weight for node in nodes.values()}, {node.zone for node in nodes.values()}
     return {**({"weights": "yes"} if len(weights) > 1 else {}), **({"zones": "yes"} if zones - {None} else {})}
 
@@ -192,7 +213,10 @@ def _measured_rings(answers: rings.RingAnswers, named: Mapping[str, Node], measu
     from ..choose.measure_rings import measure as measured
 
     if answers.nodes > MOST_MEASURED:
-        raise Misuse(f"--measure works with at most {MOST_MEASURED:,} nodes; leave it out to use the shipped figures")
+        raise Misuse(
+            f"--measure works with at most {MOST_MEASURED:,} nodes; leave it out to use the benchmark results "
+            "that come with holdfast"
+        )
     named = named or nodes_of(str(answers.nodes))
     keys = [key for chunk in stdin_keys() for key in chunk]
     what = f"{len(named)} nodes, {len(keys):,} keys" if keys else f"{len(named)} nodes, whole numbers as keys"

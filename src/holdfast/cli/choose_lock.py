@@ -50,13 +50,15 @@ def show(advice: LockAdvice) -> None:
 
 
 def show_notes(notes: Iterable[str]) -> None:
-    """Print what the user has to keep in mind, leaving out empty notes."""
+    """Print the caveats that accompany a recommendation, each prefixed with "Note:". Empty ``notes`` are skipped."""
     for note in filter(None, notes):
         show_text(f"Note: {note}")
 
 
 def code(best: Deployment, mode: LockingMode, advice: LockAdvice) -> str:
-    """Return the Python code that creates the recommended lock."""
+    """Return a Python snippet, to show to the user, that connects to the recommended deployment ``best`` and creates
+    the recommended kind of lock.
+    """
     url = best.url
     if best.servers and best.needs_death_detection(advice.answers.takeover_s):
         url += "?ends_with_connection=true"
@@ -64,7 +66,8 @@ def code(best: Deployment, mode: LockingMode, advice: LockAdvice) -> str:
               "partitions": 'hf.partitions("name", count=64'}[advice.answers.recipe]  # fmt: skip
     ttl = f", ttl_s={advice.ttl_s:g}"
     if best.key == "zookeeper":
-        # A TTL in the URL applies to all locks of the client, so that they can share one session.
+        # On ZooKeeper, put the TTL into the URL. It then applies to all locks of the client, so they can
+        # share one ZooKeeper session.
         url, ttl = f"{url}?ttl_s={advice.ttl_s:g}", ""
     return f'hf = holdfast.connect("{url}")\n{recipe}{ttl}{mode.value and f", {mode.value}"})'
 
@@ -90,14 +93,21 @@ def side_by_side(advice: LockAdvice) -> Any:
 
 
 def free_after(one: Deployment, ttl_s: float, takeover_s: float) -> str:
-    """Return how soon a lock is free after its holder's death, for example ``≤ 15 s``."""
+    """Return a text such as ``≤ 15 s`` that says how soon the lock service ``one`` frees a lock
+    after its holder has died.
+
+    ``ttl_s`` is the length of the lease, and ``takeover_s`` the longest delay that the user accepts.
+    """
     if one.death_noticed_s is not None and (not one.servers or one.needs_death_detection(takeover_s)):
         return f"≤ {one.death_noticed_s:g} s"
     return f"≤ {one.claim_lasts_s(ttl_s):g} s"
 
 
 def show_modes(mode: RankedChoice[ModeOnDeployment]) -> None:
-    """Print the ways to acquire the recommended lock, best first, and the drawbacks of polling."""
+    """Print the part of the advice of `holdfast choose lock` that says how to acquire the lock.
+
+    It lists the locking modes, best first, and then shows how much slower polling is than waiting in a queue.
+    """
     show_text("\nHow to take the lock:")
     for index, placed in enumerate(mode.ranked):
         one = placed.candidate
@@ -120,7 +130,9 @@ def show_modes(mode: RankedChoice[ModeOnDeployment]) -> None:
 
 
 def show_others(best: Deployment) -> None:
-    """Print how fast the locks of other libraries are on the recommended engine."""
+    """Print benchmark results that compare holdfast's lock with those of other libraries, on the engine that
+    `holdfast choose lock` recommends (``best``).
+    """
     table = shipped.table("locks", best.engine, CONTEST)
     figures: list[str] = []
     for name in table.rows:

@@ -18,7 +18,9 @@ def title(one: RingCandidate) -> str:
 
 
 def show(advice: RingAdvice) -> None:
-    """Print the recommended algorithm, the reasons, and a comparison of all candidates."""
+    """Print the result of `holdfast choose ring`: the recommended consistent-hashing algorithm, the reasons for it, and
+    a comparison of all algorithms considered.
+    """
     best = advice.choice.best
     if best is None:
         show_nothing_left(advice.choice, title)
@@ -36,7 +38,7 @@ def show(advice: RingAdvice) -> None:
 
 
 def side_by_side(advice: RingAdvice) -> Any:
-    """Return a table with the speed, memory and balance of all suitable algorithms."""
+    """Return a table that compares the suitable hashing algorithms by speed, memory use and evenness of load."""
     from .tables import plain_table
 
     head = ["", "one, ns", "in a batch, ns", "bytes/node", "build ms", "change ms", "busiest", "moved", "needlessly"]

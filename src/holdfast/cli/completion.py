@@ -35,7 +35,9 @@ def command(ctx: click.Context, shell: str) -> None:
 
 
 class _Bash(BashComplete):
-    """Completes words in bash, also after ``--option=``, which bash passes on as two or three words."""
+    """Tab completion for bash that also works after ``--option=``. Bash splits such an
+    argument into two or three words.
+    """
 
     name = "bash"
 
@@ -47,7 +49,9 @@ class _Bash(BashComplete):
 
 
 class _WholeWord(ShellComplete):
-    """Completes words for a shell that replaces all of ``--option=value``, and not only the value."""
+    """A completer for shells that replace the whole word ``--option=value`` with a
+    completion, and not only the value.
+    """
 
     def get_completions(self, args: list[str], incomplete: str) -> list[CompletionItem]:
         found = super().get_completions(args, incomplete)

@@ -35,11 +35,17 @@ TLS in front of it, or forward the port by ssh.
     "--listen", "where", default="", metavar="[HOST][:PORT]", help="Listen on this address.  [default: 127.0.0.1:8642]"
 )
 @click.option(
-    "--name", "names", multiple=True, metavar="HOST", help="Also answer requests for this host name. Repeatable."
+    "--name",
+    "names",
+    multiple=True,
+    metavar="HOST",
+    help="Also accept browser requests that reach the console under this host name. Repeatable.",
 )
 @click.option("--store", "stores", multiple=True, metavar="NAME", help="Show the nodes of this store. Repeatable.")
 @click.option(
-    "--changes", is_flag=True, help="Allow users with the token to evict holders of locks, and to drain nodes."
+    "--changes",
+    is_flag=True,
+    help="Allow users who have the console's access token to evict holders of locks, and to drain nodes.",
 )
 @click.option("--probe", is_flag=True, help="Acquire a free lock each second, and show how long that takes.")
 @click.option("--browser/--no-browser", default=True, help="Open the page in a browser, if this machine has a desktop.")

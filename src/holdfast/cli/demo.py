@@ -36,7 +36,11 @@ Exit code: 1 if a check fails.
 
 
 @click.command("demo", cls=Verb, help=HELP)
-@click.option("--spoil", is_flag=True, help="Overwrite a record with a wrong digest, to see that the checks find it.")
+@click.option(
+    "--spoil",
+    is_flag=True,
+    help="Deliberately corrupt one result of the demo job with a wrong digest, to show that the final checks find it.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print the report as JSON on stdout.")
 @click.option("--engine", type=URL, help="Use this engine.  [default: an embedded one in a temporary folder]")
 def command(engine: SecretUrl | None, spoil: bool, as_json: bool) -> None:
@@ -99,9 +103,10 @@ def print_report(report: demo.DemoReport) -> None:
 
 
 def killed_recorded(report: demo.DemoReport) -> int:
-    """Return how many files the killed worker had finished.
+    """Return how many files were finished by the worker that the demo killed.
 
-    That worker could not report its count, so subtract the counts of the other workers from the number of all files.
+    That worker could not report its count, so the result is the number of all recorded files minus the
+    counts of the other workers.
     """
     others: list[dict[str, Any]] = [one for number, one in report.workers.items() if number != demo.KILLED]
     return report.recorded - sum(int(one.get("done", 0)) for one in others)

@@ -43,14 +43,14 @@ changes nothing. docs/doctor.md explains all findings.
     default="",
     envvar="HOLDFAST_NAMESPACE",
     metavar="NAME",
-    help="Check the engine as programs with this namespace use it.",
+    help="Run the checks for this namespace. Give the one that your programs use.",
 )
 @click.option(
     "--ttl",
     "ttl_s",
     type=DurationType(most=365 * 86400, above_zero=True),
     metavar="TIME",
-    help="Check whether leases of this length, as your programs use them, are long enough.",
+    help="Check whether TIME, the lease length (TTL) that your programs use, is long enough.",
 )
 @click.option(
     "--for",
@@ -59,7 +59,7 @@ changes nothing. docs/doctor.md explains all findings.
     default=as_duration(WATCH_S),
     show_default=True,
     metavar="TIME",
-    help="Measure for TIME how long this machine pauses its processes.",
+    help="Spend TIME measuring how long this machine pauses its processes.",
 )
 @click.option(
     "--timeout",
@@ -75,15 +75,20 @@ changes nothing. docs/doctor.md explains all findings.
     "stores",
     multiple=True,
     metavar="NAME",
-    help="Also check the nodes of the store NAME, which `holdfast store create` has created here. Repeatable.",
+    help=(
+        "Also check the nodes of the key-value store NAME, which was created on this engine with `holdfast store "
+        "create`. Repeatable."
+    ),
 )
 @list_option(
     "--accept",
     metavar="CHECK,…",
-    help="Show what these checks find as notes, which do not change the exit code.",
+    help="Downgrade the findings of these checks to notes, which do not affect the exit code.",
 )
 @click.option("--strict", is_flag=True, help="Also exit with code 78 if something is risky or could not be read.")
-@click.option("--all", "everything", is_flag=True, help="Also show what is fine, and the settings of each server.")
+@click.option(
+    "--all", "everything", is_flag=True, help="Also show the checks that passed, and the configuration of each server."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print the report as JSON.")
 def command(
     url: SecretUrl | None,
@@ -114,7 +119,9 @@ def command(
 
 
 def judge_stores(engine: Engine, names: Sequence[str]) -> list[Finding]:
-    """Check the nodes of these stores, whose lists of nodes are in the engine. Change nothing."""
+    """Check the servers of the key-value stores called ``names``, and return the problems found. Each store's list of
+    servers is read from ``engine``. Nothing is modified.
+    """
     if not names:
         return []
     from ..store.client.admin import StoreAdmin
@@ -128,9 +135,10 @@ def judge_stores(engine: Engine, names: Sequence[str]) -> list[Finding]:
 
 
 def accepted(findings: Sequence[Finding], checks: Sequence[str]) -> list[Finding]:
-    """Return the results of all checks. Those that the user accepts get the severity "note".
+    """Return the results of the checks of `holdfast doctor`, with the problems that the user has accepted
+    downgraded to the severity "note".
 
-    ``checks`` are the names of the accepted checks. Raises `Misuse` for an unknown name.
+    ``checks`` are the names that were passed to ``--accept``. Raises `Misuse` for an unknown name.
     """
     known = sorted({finding.check for finding in findings})
     if missing := set(checks).difference(known):

@@ -17,9 +17,6 @@ from .output import printable, show_text
 COLOURS = {"unsafe": "red", "risky": "yellow", "unknown": "magenta", "note": "cyan", "fine": "green"}
 
 
-# -- output for people
-
-
 def print_report(report: DoctorReport, everything: bool) -> None:
     """Print what was found about an engine's settings, the unsafe ones first.
 
@@ -48,7 +45,9 @@ def print_report(report: DoctorReport, everything: bool) -> None:
 
 
 def measured(report: DoctorReport) -> list[str]:
-    """Return lines about the measured round trips and clocks, and the suggested length of leases."""
+    """Return the lines of the `holdfast doctor` report that show the measured round-trip times and clock offsets, and
+    the suggested lease length.
+    """
     lines: list[str] = []
     for label, samples in (
         ("round trip", trips(report.facts)),
@@ -90,7 +89,7 @@ def verdict(findings: Sequence[Finding]) -> str:
     )
 
 
-# -- output for programs
+# The following functions prepare the machine-readable (JSON) form of the report.
 
 
 def trips(facts: EngineFacts) -> list[float]:
@@ -99,12 +98,14 @@ def trips(facts: EngineFacts) -> list[float]:
 
 
 def pairs(facts: EngineFacts) -> list[float]:
-    """Return estimates of how long it takes to acquire and release a lock, in seconds."""
+    """Return estimates of how many seconds it takes to acquire and then release a lock, for all the servers that
+    ``holdfast doctor`` has checked.
+    """
     return [took_s for node in facts.nodes for took_s in node.pairs_s]
 
 
 def as_document(report: DoctorReport, url: str) -> dict[str, Any]:
-    """Return the report about an engine's settings as the document that ``--json`` prints."""
+    """Convert the report of ``holdfast doctor`` on the engine at ``url`` to the dict that ``--json`` prints."""
     facts = report.facts
     return {
         "url": url,
@@ -124,7 +125,9 @@ def as_document(report: DoctorReport, url: str) -> dict[str, Any]:
 
 
 def of_machine(report: DoctorReport) -> dict[str, Any]:
-    """Return the pauses, clock and CPU limits of this machine, for the JSON report."""
+    """Return the "machine" section of ``holdfast doctor --json``: this machine's measured pauses,
+    clock state and CPU throttling.
+    """
     found = report.machine
     return {
         "pauses": {name: rounded(value) for name, value in found.pauses._asdict().items()},

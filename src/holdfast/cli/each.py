@@ -82,9 +82,10 @@ Exit codes: 0 all items are done; 1 an item failed; 126 CMD cannot be executed; 
 
 
 class EachVerb(Verb):
-    """The verb ``each``. It notices if JOB is forgotten, and a part of CMD would take its place.
+    """The subcommand ``holdfast each JOB -- CMD``, with an extra check that the user has not left out JOB.
 
-    ``holdfast each -- rm {}`` would otherwise run each item as a command, in a job called rm.
+    Without the check, ``holdfast each -- rm {}`` would take ``rm`` as the job's name, and run
+    each input line as a command.
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -92,12 +93,16 @@ class EachVerb(Verb):
         rest = super().parse_args(ctx, args)
         job, cmd = ctx.params.get("job"), ctx.params.get("cmd")
         if cmd and "{}" in cmd[0] and job not in before_cmd:
-            raise click.UsageError(f"the name of the job is missing, as in: holdfast each JOB -- {job} {cmd[0]}", ctx)
+            raise click.UsageError(
+                f"the name of the job is missing; put it before the --, as in: holdfast each JOB -- {job} {cmd[0]}", ctx
+            )
         return rest
 
 
 def only_looks(options: Options) -> bool:
-    """Return whether these options run nothing: they show a job, or delete one, which exists already."""
+    """Return whether ``holdfast each``, given these command-line options, runs none of the job's items. That is the
+    case for a dry run, for deleting the job, and for only printing its results or failures.
+    """
     return options["dry_run"] or options["delete"] or (not options["cmd"] and (options["results"] or options["dead"]))
 
 
@@ -126,7 +131,10 @@ def only_looks(options: Options) -> bool:
     "--partitions",
     type=click.IntRange(1, MAX_PARTITIONS),
     metavar="N",
-    help=f"Divide the items of a new job into N parts; use several for each process.  [default: {PARTITIONS}]",
+    help=(
+        "Divide the items of a new job into N partitions. Choose N so that each process gets several.  [default: "
+        f"{PARTITIONS}]"
+    ),
 )
 @ttl_option
 @click.option(
@@ -149,22 +157,29 @@ def only_looks(options: Options) -> bool:
     is_flag=True,
     help="Go on after an item has failed for good, as make -k does, instead of stopping the job.",
 )
+@click.option("--retry-dead", is_flag=True, help="Retry the items that have failed for good (the dead-letter list).")
 @click.option(
-    "--retry-dead", is_flag=True, help="Run the items again that have failed for good (the dead-letter list)."
-)
-@click.option(
-    "--again", is_flag=True, help="Repeat a finished job: delete its records, and run all lines of the input."
+    "--again",
+    is_flag=True,
+    help="Run a finished job again from the start: delete its recorded results, and run all lines of the input.",
 )
 @click.option(
     "--input", "source", type=click.File("rb"), metavar="FILE", help="Read the items from FILE instead of stdin."
 )
-@click.option("--null", "-0", is_flag=True, help="Items end with a NUL byte, not with a line: for find -print0.")
+@click.option(
+    "--null",
+    "-0",
+    is_flag=True,
+    help="Input items are separated by NUL bytes instead of newlines, as in the output of find -print0.",
+)
 @click.option(
     "--wait",
     type=DURATION,
     metavar="TIME",
-    help="If there is nothing to run, wait up to TIME for another process that brings items.  [default: without end on "
-    "a terminal, 1m if stdin is /dev/null, 0 if an input was read]",
+    help=(
+        "If there are no items to run, wait up to TIME for another process to add some to the job.  [default: "
+        "forever if stdin is a terminal, 1m if stdin is /dev/null, 0 if any input was read]"
+    ),
 )
 @click.option("--dry-run", is_flag=True, help="Print the commands that are left to run, and run none of them.")
 @click.option(
@@ -230,7 +245,8 @@ def command(
             "--keep-order cannot order the output of batches, since their items are not neighbours in the input: "
             "leave --batch out, or add --results"
         )
-    # An outage would otherwise cause a warning for each of many partitions.
+    # Log errors only, because an outage of the server would otherwise log a warning for each of
+    # the job's many partitions.
     logging.getLogger("holdfast").setLevel(logging.ERROR)
     records = JobRecords(client, job, ttl)
     if delete:
@@ -246,7 +262,7 @@ def command(
     warn_of_parallel(cmd)
     run = JobCommand(cmd, batch, collect or results, timeout)
     workers = workers or os.cpu_count() or 1
-    run.check()  # before the input is read, which may take long
+    run.check()  # Check the command first, because reading the input may take a long time.
     items, wait_s = read_input(source, null)
     settings = JobSettings(
         workers=workers,
@@ -277,7 +293,9 @@ def command(
 
 
 def warn_of_parallel(cmd: tuple[str, ...]) -> None:
-    """Print a message if CMD has words that GNU parallel would replace, such as ``{.}``. They stay as they are."""
+    """Warn the user if the command ``cmd`` contains GNU parallel syntax such as ``{.}``, which
+    holdfast passes on unchanged.
+    """
     if found := next(filter(None, map(OF_PARALLEL.search, cmd)), None):
         hint = (
             "give the items on stdin" if ":" in found[0] else """let a shell cut names: sh -c 'f={}; echo "${f%.*}"'"""
@@ -288,7 +306,11 @@ def warn_of_parallel(cmd: tuple[str, ...]) -> None:
 def choose_printer(
     items: JobInput, workers: int, keep_order: bool, ungroup: bool, has_bar: bool
 ) -> OutputPrinter | None:
-    """Return the object that prints the output of CMD; None if CMD prints by itself."""
+    """Return the printer that collects and prints the output of the commands that ``holdfast each`` runs.
+
+    Return None if the commands can write directly to stdout and stderr: with ``--ungroup`` or a single worker, unless
+    ``--keep-order`` is given.
+    """
     if not keep_order and (ungroup or workers == 1):
         return None
     allow_files(workers)
@@ -296,7 +318,10 @@ def choose_printer(
 
 
 def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:
-    """Delete a job with all its records. Raises `Misuse` if it has members, or if there is a command to run."""
+    """Delete a batch job and all its stored data, for ``holdfast each --delete``.
+
+    Raises `Misuse` if processes are still working on the job, or if a command ``cmd`` was given as well.
+    """
     if cmd:
         raise Misuse("--delete deletes the job and runs nothing: leave CMD out")
     items = records.delete_unused()
@@ -307,15 +332,17 @@ def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:
 
 
 def read_input(source: IO[bytes] | None, null: bool) -> tuple[JobInput, float]:
-    """Return the items of a file, or of stdin by default, and how long to wait for others if there are none.
+    """Start reading a job's items from the file ``source``, or from stdin if it is None.
 
-    A terminal, a closed stdin and /dev/null mean that this process brings no items, but helps others with theirs.
+    Return the items, and how many seconds to wait for another process to supply items if this one has none. With
+    ``null``, items are separated by NUL bytes. If stdin is a terminal, closed or /dev/null, this process supplies no
+    items, and only helps to run those of other processes.
     """
     if source is not None:
         return start_reading(source, say, null=null), 0.0
     if not has_input():
         return JobInput(), math.inf
-    with contextlib.suppress(OSError):  # a program that calls this function may have put another object there
+    with contextlib.suppress(OSError):  # sys.stdin may have been replaced by an object without a file descriptor
         if os.path.samestat(os.fstat(sys.stdin.fileno()), os.stat(os.devnull)):
             return JobInput(), WAIT_S
     return start_reading(sys.stdin.buffer, say, null=null), 0.0

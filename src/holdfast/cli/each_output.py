@@ -36,7 +36,8 @@ def progress() -> Generator[Callable[[JobProgress], None] | None]:
         def show(seen: JobProgress) -> None:
             task, over = bar.tasks[0], seen.done + seen.failed
             if task.total is None:
-                # The bar starts again, because items that were finished earlier must not count for the speed.
+                # On the first update, reset the progress bar, so that items finished earlier do not
+                # inflate the speed that it shows.
                 bar.reset(task.id, total=seen.items, completed=over)
             bar.update(task.id, total=seen.items, completed=over, description=described(seen, task.speed))
 
@@ -44,14 +45,14 @@ def progress() -> Generator[Callable[[JobProgress], None] | None]:
 
 
 def described(seen: JobProgress, per_s: float | None) -> str:
-    """Return the text beside the progress bar, such as the speed and the failures."""
+    """Return the text shown beside a job's progress bar, with figures such as items per second and failures."""
     rate = "" if per_s is None else f"{per_s:,.0f}/s, " if per_s >= 10 else f"{per_s:.1f}/s, "
     failed = f", {seen.failed} failed" if seen.failed else ""
     return f"{rate}{seen.running} running here, {seen.partitions} partitions owned{failed}"
 
 
 def print_summary(summary: JobSummary) -> None:
-    """Print a summary of the job on stderr, since stdout has the output of CMD."""
+    """Print the summary of a batch job. It goes to stderr, because stdout carries the output of the job's command."""
     if summary.status == "nothing to do":
         say(f"{summary.job}: nothing to do: the job has no items, and the input has none")
         return
@@ -95,7 +96,9 @@ def shown(failure: dict[str, Any]) -> str:
 
 
 def print_records(records: Iterator[dict[str, Any]], order: JobInput | None = None) -> None:
-    """Print records as JSON, one on each line. ``order`` is an input whose order they get."""
+    """Print a job's records as JSON, one on each line. If the job's input is given as ``order``, print them
+    in the order of that input.
+    """
     if order is None:
         for one in records:
             click.echo(json.dumps(one))
@@ -107,11 +110,17 @@ def print_records(records: Iterator[dict[str, Any]], order: JobInput | None = No
 
 
 def print_in_order(records: Iterator[dict[str, Any]], items: JobInput) -> None:
-    """Print records in the order of an input. Raises `Misuse` if the input is empty."""
+    """Print the stored records of a job's items in the order in which the items appear in the input ``items``.
+
+    Raises `Misuse` if the input is empty.
+    """
     with contextlib.closing(items):
         items.wait_until_complete(math.inf)
         if not items:
-            raise Misuse("--keep-order needs the input once more, to know its order: give it with --input FILE")
+            raise Misuse(
+                "--keep-order needs the job's input once more, to know the order of the items: pass it with "
+                "--input FILE"
+            )
         print_records(records, items)
 
 

@@ -33,22 +33,23 @@ Options = Mapping[str, Any]
 def engine_options(
     command: Callable[..., Any], *, only_looks: Callable[[Options], bool] = lambda options: False
 ) -> Callable[..., Any]:
-    """Add the options ``--engine`` and ``--namespace`` to a command.
+    """Add the options ``--engine`` and ``--namespace`` to a click command.
 
-    The command gets a connected client as its argument ``client``. The client is closed when the command returns. If
-    the command has an option ``--quiet``, it hides the line that names the engine. The file of an embedded engine is
-    created if it is missing, unless ``only_looks`` returns True for the options that the user has given.
+    The command receives a connected client as its argument ``client``, which is closed when the command returns. The
+    engine's URL is printed first, unless the command has a ``--quiet`` option and it is given. A missing SQLite file is
+    created, unless ``only_looks(options)`` returns True to say that the command only reads.
     """
 
     @click.option("--engine", type=URL, help=ENGINE_HELP)
     @click.option("--namespace", default="", envvar="HOLDFAST_NAMESPACE", metavar="NAME", help=NAMESPACE_HELP)
     @functools.wraps(command)
     def with_client(*args: Any, engine: SecretUrl | None, namespace: str, **options: Any) -> Any:
-        from ..engines import resolve, target_or_default  # imported here, so that verbs without an engine start faster
+        # These imports are local so that subcommands that need no engine start faster.
+        from ..engines import resolve, target_or_default
         from ..sync import Client
 
         url = target_or_default(engine)
-        # This scope refuses an engine that exists only in this process, because its locks would exclude nobody.
+        # Requiring the scope "machine" rejects in-memory engines, whose locks would not keep any other process out.
         found: Any = resolve(url, namespace, "machine")
         if not options.get("quiet"):
             name_engine(url, found.capabilities.scope)
@@ -61,9 +62,10 @@ def engine_options(
 
 
 def looking_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the same options as `engine_options` to a command that only looks, and therefore creates no file.
+    """Add the options ``--engine`` and ``--namespace`` to a read-only click command.
 
-    With its option ``--probe`` it also takes a lock, and creates one. With ``map`` it does not use the client.
+    This is like `engine_options`, but a missing SQLite file is not created. The command does not count as read-only if
+    it gets ``--probe``, which acquires a lock, or a ``map`` argument, with which it does not use the engine at all.
     """
     return engine_options(command, only_looks=lambda options: not options.get("probe") and options.get("map") is None)
 
@@ -74,7 +76,9 @@ def ttl_option(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def look_only(engine: Any) -> None:
-    """Let the embedded engine create no file. If its file is missing, print that, because the path may be mistyped."""
+    """Prevent a SQLite engine from creating its database file, for commands that only inspect locks. If the file is
+    missing, tell the user, because the path may be mistyped.
+    """
     if engine.capabilities.engine == "sqlite":
         from ..engines.sqlite.file import is_missing
 
@@ -84,7 +88,9 @@ def look_only(engine: Any) -> None:
 
 
 def name_engine(url: str, scope: str) -> None:
-    """Print the engine's URL on stderr, and whether its locks work across machines."""
+    """Print the engine's URL on stderr, followed by its ``scope``, which says whether its
+    locks work across machines.
+    """
     if url == "sqlite://":
         from ..engines.sqlite.engine import default_scope, default_url
 

@@ -38,7 +38,7 @@ KINDS = ("lock", "shared", "rwlock", "semaphore", "election", "group", "partitio
     "--kind",
     default="lock",
     show_default=True,
-    help=f"What NAME is: {', '.join(KINDS)}, …",
+    help=f"The kind of object that NAME refers to: {', '.join(KINDS)}, …",
 )
 @click.option(
     "--token", type=int, help="Evict only the holder or waiter with this token, which `holdfast status` shows."
@@ -50,7 +50,8 @@ KINDS = ("lock", "shared", "rwlock", "semaphore", "election", "group", "partitio
 def command(client: Client, name: str, kind: str, token: int | None, include_waiting: bool) -> None:
     chosen = find_claims(client, kind, name, token=token, include_waiting=include_waiting)
     if kind == "lock" and client.capabilities.weighted and not (token and chosen):
-        # While commands of `holdfast run --shared` or `-n` run, the holder of lock:NAME only waits for them.
+        # Processes started with `holdfast run --shared` or `-n` hold shared:NAME. While they run, the holder of
+        # lock:NAME is merely waiting for them, so they are the ones to evict.
         sharing = find_claims(client, "shared", name, token=token, include_waiting=include_waiting)
         chosen = sharing + chosen if include_waiting else sharing or chosen
     if not chosen:
@@ -59,12 +60,14 @@ def command(client: Client, name: str, kind: str, token: int | None, include_wai
     evicted: list[ClaimView] = []
     try:
         evicted.extend(evict(client, chosen))
-    finally:  # printed at the end, since a failing output must not keep claims from being removed
+    finally:  # print only after evicting, so that an output error cannot stop the evictions halfway
         for claim in evicted:
             click.echo(f"evicted {printable(claim.owner)} (token {claim.token})")
 
 
 def hint(name: str) -> str:
-    """Return how to write an address such as ``election:nightly``, or nothing if ``name`` is none."""
+    """Return advice to use ``--kind`` if ``name`` starts with a kind, as ``election:nightly`` does; otherwise return
+    ''. The advice is appended to an error message.
+    """
     kind, colon, rest = name.partition(":")
     return f"; for {name}, write: holdfast evict {rest} --kind {kind}" if colon and kind in KINDS else ""

@@ -20,7 +20,9 @@ def span(seconds: float) -> str:
 
 
 def exact(seconds: float) -> str:
-    """Return a short duration as exact text, for example ``3 ms`` or ``2.07 s``, and a long one as `span` does."""
+    """Format a duration, precisely if it is under a minute (``3 ms``, ``2.07 s``), and
+    otherwise rounded (``3 min 12 s``).
+    """
     return duration(seconds) if seconds < 60 else span(seconds)
 
 

@@ -36,9 +36,16 @@ request is withdrawn then, but a leader that is stopping its command still hands
     type=DURATION,
     default="0s",
     metavar="TIME",
-    help="Keep the present leader from leading again for TIME.",
+    help="Keep the current leader from being elected again until TIME has passed.",
 )
-@click.option("--timeout", type=DURATION, default="1m", show_default=True, metavar="TIME", help="Wait at most TIME.")
+@click.option(
+    "--timeout",
+    type=DURATION,
+    default="1m",
+    show_default=True,
+    metavar="TIME",
+    help="Wait at most TIME for the new leader to take over.",
+)
 @looking_options
 def command(client: Client, name: str, to: str | None, stay_out: float, timeout: float) -> None:
     leader = client.election(name).hand_over(to, stay_out_s=stay_out, timeout_s=timeout)

@@ -16,9 +16,10 @@ from .streams import has_input, is_terminal
 
 
 def stdin_keys() -> Iterator[list[bytes]]:
-    """Yield the lines of stdin as keys, in lists of many keys each. Yield nothing if stdin is a terminal.
+    """Read keys from stdin, one per line, and yield them in batches. Yield nothing if stdin is a terminal.
 
-    Empty lines are left out. Messages on stderr name keys that were probably not meant as they are.
+    Empty lines are skipped. A warning is printed on stderr for keys that look like mistakes, such as those with
+    quotes or a trailing space.
     """
     if has_input():
         yield from checked_blocks(input_blocks(cast(BufferedReader, sys.stdin.buffer)), "key", say)
@@ -39,7 +40,7 @@ def placement_options(command: Callable[..., Any]) -> Callable[..., Any]:
             "--points",
             type=int,
             metavar="N",
-            help="Give each node N points on the ring for a weight of 1.  [default: 160]",
+            help="Give a node of weight 1 this many points (virtual nodes) on the hash ring.  [default: 160]",
         ),
         click.option(
             "--algorithm",
@@ -56,7 +57,7 @@ def check_separators(names: Iterable[str]) -> None:
     for name in names:
         if "\t" in name or "\n" in name:
             raise Misuse(
-                f"the name {name!r} has a tab or a newline in it, which would break the lines of the output: use --json"
+                f"the name {name!r} contains a tab or a newline, which would break the tab-separated output: use --json"
             )
 
 

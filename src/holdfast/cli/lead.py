@@ -50,7 +50,10 @@ with --once the one of CMD.
     type=click.Choice(["stop", "keep"]),
     default="stop",
     show_default=True,
-    help="If the lease cannot be renewed: stop CMD at once, or keep it until only --grace is left of the lease.",
+    help=(
+        "What to do if the leader's lease cannot be renewed: stop CMD at once, or keep it running until the "
+        "lease has only the --grace time left."
+    ),
 )
 @click.option(
     "--ready-timeout", type=DURATION, metavar="TIME", help="Restart CMD if it does not report READY=1 within TIME."
@@ -59,7 +62,7 @@ with --once the one of CMD.
     "--watchdog",
     type=DURATION,
     metavar="TIME",
-    help="Restart CMD if it is ready, and then does not report WATCHDOG=1 at least once in each TIME.",
+    help="Once CMD has reported READY=1, restart it if it goes longer than TIME without reporting WATCHDOG=1.",
 )
 @click.option(
     "--restarts",
@@ -83,7 +86,7 @@ with --once the one of CMD.
     default="30s",
     show_default=True,
     metavar="TIME",
-    help="After more than --restarts restarts, do not lead again for TIME.",
+    help="Once CMD has needed more than --restarts restarts, stay out of the leader election for TIME.",
 )
 @click.option(
     "--hold-off",
@@ -93,9 +96,17 @@ with --once the one of CMD.
     help="If the last leader died, wait for TIME before starting CMD here.",
 )
 @click.option(
-    "--state", type=FILE, metavar="FILE", help="Keep the present state in FILE, where `holdfast probe FILE` reads it."
+    "--state",
+    type=FILE,
+    metavar="FILE",
+    help=(
+        "Write the current state of this process, such as whether it is the leader, to FILE. Health checks can "
+        "read it with `holdfast probe FILE`."
+    ),
 )
-@click.option("--once", is_flag=True, help="End when CMD has ended, with its exit code. Another machine then leads.")
+@click.option(
+    "--once", is_flag=True, help="Exit with CMD's exit code when CMD ends. Another machine then becomes the leader."
+)
 @engine_options
 def command(
     client: Client,

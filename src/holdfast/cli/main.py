@@ -109,7 +109,10 @@ def holdfast() -> None: ...
 
 
 def run() -> None:
-    """Run the command line of this process, and exit. An error is printed as one line, and sets the exit code."""
+    """Run the ``holdfast`` command with the arguments in ``sys.argv``, and then exit.
+
+    An error is printed as a single line, and determines the exit code.
+    """
     _prepare()
     try:
         sys.exit(holdfast.main(prog_name="holdfast", standalone_mode=False))

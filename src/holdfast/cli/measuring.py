@@ -43,6 +43,6 @@ def engine_to_measure(url: str | None) -> Generator[tuple[str, str]]:
 
 
 def machine() -> str:
-    """Return the Python version, system, number of CPUs and date, as a benchmark's caption."""
+    """Return a caption for benchmark results: the Python version, operating system, number of CPUs and today's date."""
     system = f"{platform.system()} {platform.machine()}"
     return f"Python {platform.python_version()}, {system}, {os.cpu_count()} cores, {time.strftime('%Y-%m-%d')}"

@@ -62,9 +62,10 @@ def show_table(table: Any) -> None:
 
 
 def show_text(text: str, *, hanging: int = 2) -> None:
-    """Print lines to stdout.
+    """Print text to stdout.
 
-    On a terminal, long lines are wrapped between words. They continue ``hanging`` columns further to the right.
+    On a terminal, long lines are wrapped between words, and continuation lines are indented by
+    ``hanging`` extra columns.
     """
     import shutil  # imported here, so that other verbs start faster
     import textwrap
@@ -82,13 +83,14 @@ def show_text(text: str, *, hanging: int = 2) -> None:
 def console_for_results() -> Any:
     """Return a `rich.console.Console` that prints to stdout.
 
-    If stdout is a file or a pipe, lines may have 200 columns, so that programs get them whole, or COLUMNS if that
-    variable is set, as by the program ``watch``.
+    If stdout is a file or a pipe, the console is 200 columns wide, so that programs that read the output get unbroken
+    lines. The environment variable COLUMNS, which ``watch`` sets for example, overrides this width.
     """
     from rich.console import Console
 
     console = Console(markup=False, highlight=False)
-    # With FORCE_COLOR, as CI servers set it, the library rich takes every output for a terminal.
+    # Check stdout directly instead of asking rich, which treats any output as a terminal if FORCE_COLOR is
+    # set, as it often is in CI.
     if not is_terminal(sys.stdout) and not os.environ.get("COLUMNS"):
         console.width = 200
     return console

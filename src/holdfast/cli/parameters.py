@@ -36,7 +36,7 @@ class UrlType(ParamType[SecretUrl]):
     name = "url"
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> SecretUrl:
-        from ..engines import read_url  # imported here, so that verbs without an engine start faster
+        from ..engines import read_url  # Importing this late lets subcommands that use no engine start faster.
 
         try:
             return read_url(value)
@@ -48,9 +48,9 @@ URL = UrlType()
 
 
 class NameList(ParamType[list[str]]):
-    """The type of an option that takes names with commas between them.
+    """A click parameter type for a comma-separated list of names.
 
-    Names that are not among the ``known`` ones are refused, if there are any. Capital letters do not matter then.
+    If ``known`` is not empty, each name must be one of the known names, ignoring case.
     """
 
     name = "names"
@@ -74,9 +74,9 @@ NAMES = NameList()
 def list_option(
     *names: str, type: ParamType[Any] = NAMES, default: str | None = None, **settings: Any
 ) -> Callable[[F], F]:
-    """Return a `click.option` whose value is a list with commas. If it is given several times, the lists are joined.
+    """Return a `click.option` that takes a comma-separated list. If the option is repeated, its lists are joined.
 
-    ``type`` converts the joined text. Without the option and a default, the command gets None.
+    ``type`` converts the joined text. If the option is not given and has no ``default``, its value is None.
     """
 
     def convert(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> Any:
@@ -130,7 +130,7 @@ def grace_option(command: F) -> F:
         default="10s",
         show_default=True,
         metavar="TIME",
-        help="Send SIGKILL if CMD still runs when TIME has passed after SIGTERM.",
+        help="Give CMD this much time to exit after SIGTERM, then send SIGKILL.",
     )(command)
 
 
@@ -152,7 +152,7 @@ def as_duration(seconds: float) -> str:
 
 
 class FileName(ParamType[str]):
-    """The type of a text that names a file or may do so, and that shells therefore complete."""
+    """A click parameter type for arguments that may be file names. It makes the shell offer file name completion."""
 
     name = "file"
 

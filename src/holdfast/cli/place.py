@@ -99,7 +99,8 @@ def command(
         raise Misuse("--exclude names all nodes: leave at least one")
     if replicas > len(placement) - len(down):
         raise Misuse(
-            f"--replicas {replicas} of {len(placement) - len(down)} nodes: a key cannot have more copies than nodes"
+            f"--replicas {replicas} is more than the {len(placement) - len(down)} nodes available: a key "
+            "cannot have more copies than nodes"
         )
     if not summary and not as_json:
         check_separators(placement.nodes)
@@ -122,7 +123,10 @@ def command(
             say("there are no keys on stdin, so none are placed; --summary shows the share of each node")
         return
     if down and not keys:
-        raise Misuse("--exclude needs keys on stdin, since it shows where they go while nodes are down")
+        raise Misuse(
+            "--exclude needs keys on stdin, since it shows where those keys are placed while the excluded nodes "
+            "are down"
+        )
     shares = counted(placement, counts, replicas, down) if keys else balance(placement, replicas)
     if summary:
         (print_summary_json if as_json else print_summary)(placement, shares, keys, counts)
@@ -165,7 +169,7 @@ def writer(placement: Placement) -> Callable[[list[bytes], Columns], None]:
         else:
             rows = zip(keys, *found, strict=True)
             out.write(b"".join([key + b"".join([fields[name] for name in names]) + b"\n" for key, *names in rows]))
-        # A program that sends keys slowly may wait for each answer.
+        # Flush now, because the program that sends the keys may wait for each answer before it sends the next key.
         out.flush()
 
     return write
@@ -209,7 +213,10 @@ def print_summary_json(placement: Placement, shares: Balance, keys: int, counts:
 
 
 def print_summary(placement: Placement, shares: Balance, keys: int, counts: Counter[str]) -> None:
-    """Print which share of the keys each node has, as a table. ``keys`` is the number of keys from stdin."""
+    """Print a table that shows which fraction of the keys each node (server) gets.
+
+    ``keys`` is the number of keys that were read from stdin, and ``counts`` has how many of them belong to each node.
+    """
     nodes, loads = placement.nodes, shares.loads
     ranked = sorted(loads, key=lambda name: -loads[name].excess) if len(loads) > SHOWN else list(loads)
     shown = ranked if len(ranked) <= SHOWN else [*ranked[:10], "", *ranked[-10:]]
@@ -232,7 +239,10 @@ def print_summary(placement: Placement, shares: Balance, keys: int, counts: Coun
 
 
 def in_words(placement: Placement, shares: Balance, keys: int) -> str:
-    """Return a sentence about the algorithm, how the shares were found, and the busiest node."""
+    """Return a one-line summary of how evenly keys are spread over the nodes.
+
+    It names the hashing algorithm, says whether each node's share was computed or measured, and names the busiest node.
+    """
     of = {
         "exact": "computed exactly for all possible keys",
         "sample": f"measured with {SAMPLE:,} random keys",

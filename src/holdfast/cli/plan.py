@@ -50,8 +50,20 @@ Plan.from_dict(…).apply(…).
 
 
 @click.command("plan", cls=Verb, help=HELP)
-@click.option("--before", required=True, type=FILE, metavar="FILE|a,b,c", help="The present nodes.")
-@click.option("--after", required=True, type=FILE, metavar="FILE|a,b,c", help="The new nodes.")
+@click.option(
+    "--before",
+    required=True,
+    type=FILE,
+    metavar="FILE|a,b,c",
+    help="The nodes (servers) before the change: a file that lists them, or comma-separated names.",
+)
+@click.option(
+    "--after",
+    required=True,
+    type=FILE,
+    metavar="FILE|a,b,c",
+    help="The nodes (servers) after the change: a file that lists them, or comma-separated names.",
+)
 @placement_options
 @click.option(
     "--replicas",
@@ -63,7 +75,7 @@ Plan.from_dict(…).apply(…).
     help="Plan for N copies of each key.",
 )
 @click.option("--summary", "-s", is_flag=True, help="Show how much moves between which nodes, instead of each key.")
-@click.option("--json", "as_json", is_flag=True, help="Print the whole plan as JSON.")
+@click.option("--json", "as_json", is_flag=True, help="Print the whole plan for moving the keys as JSON.")
 @svg_option
 def command(
     before: str,
@@ -126,7 +138,11 @@ def as_text(key: bytes) -> Key:
 def counting(
     keys: Iterable[Key], old: Placement, new: Placement, replicas: int, counts: tuple[Counter[str], Counter[str]]
 ) -> Iterator[Key]:
-    """Yield the keys unchanged, and count the keys of each old and new node in ``counts``."""
+    """Yield ``keys`` unchanged, while counting how many of them each node stores before and after a change of nodes.
+
+    ``old`` and ``new`` are the mappings of keys to nodes before and after the change, and each key has ``replicas``
+    copies. ``counts`` has two counters, for ``old`` and for ``new``, which are updated in place.
+    """
     keys = iter(keys)
     while chunk := list(islice(keys, CHUNK)):
         for placement, count in zip((old, new), counts, strict=True):
@@ -139,7 +155,7 @@ def counting(
 
 
 def keys_of(step: Step) -> Iterator[bytes]:
-    """Return the keys that move in one step of a plan."""
+    """Return, as bytes, the keys that one step of a rebalancing plan copies to another node."""
     assert isinstance(step, KeyStep)
     return map(key_bytes, step.keys)
 

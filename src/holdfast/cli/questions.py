@@ -15,7 +15,7 @@ from .streams import is_terminal
 
 
 class AnswerType(ParamType[Any]):
-    """The type of a command line option that answers one of the questions."""
+    """The click parameter type of an option whose value answers a question of ``holdfast choose``."""
 
     def __init__(self, question: Question) -> None:
         self.question = question
@@ -62,9 +62,11 @@ def as_options(questions: Sequence[Question]) -> Callable[[Callable[..., Any]], 
 
 
 def all_answers(questions: Sequence[Question], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return an answer to each question: the given one, or the default.
+    """Return the answers to the ``questions`` of `holdfast choose` by name: those in ``given`` (from the command line),
+    and defaults for the rest.
 
-    If no answer is given at all, ask the user at the terminal. Raises `Misuse` if answers are missing.
+    If ``given`` is empty and there is a terminal, ask the user interactively. Raises `Misuse` if a
+    required answer is missing.
     """
     if not given and at_a_terminal():
         given = {question.name: asked(question) for question in questions if question.interactive}

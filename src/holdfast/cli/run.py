@@ -38,7 +38,10 @@ Exit codes: the one of CMD; {NOT_ACQUIRED} lock not acquired; {LEASE_LOST} lease
 
 
 class HoldersType(ParamType[int]):
-    """The type of the option ``-n``, which has another meaning in flock."""
+    """The click parameter type of ``holdfast run -n``, the number of processes that may hold the lock at once.
+
+    In flock(1), ``-n`` means "do not wait", so the error for an invalid value points to ``--timeout 0``.
+    """
 
     name = "integer"
 
@@ -50,7 +53,9 @@ class HoldersType(ParamType[int]):
 
 
 class RunVerb(Verb):
-    """The verb ``run``. It says what to write for the option ``-c`` of flock."""
+    """The click command ``holdfast run``. If a user passes flock's option ``-c``, the error message
+    explains what to write instead.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:
@@ -81,9 +86,19 @@ class RunVerb(Verb):
     metavar="N",
     help="Let up to N processes hold the lock at the same time.  [default: 1]",
 )
-@click.option("-s", "--shared", is_flag=True, help="Hold the lock together with all others that use --shared.")
 @click.option(
-    "-x", "--exclusive", is_flag=True, help="Hold the lock alone, also where others use --shared or -n.  [default]"
+    "-s",
+    "--shared",
+    is_flag=True,
+    help="Take the lock in shared mode: any number of processes that use --shared can hold it at the same time.",
+)
+@click.option(
+    "-x",
+    "--exclusive",
+    is_flag=True,
+    help=(
+        "Hold the lock exclusively: no other process can hold it at the same time, even with --shared or -n.  [default]"
+    ),
 )
 @click.option("-q", "--quiet", is_flag=True, help="Print only errors, and nothing if another process has the lock.")
 @click.option(

@@ -25,9 +25,10 @@ GAP = 2
 
 
 def show_shares(headers: Sequence[str], rows: Sequence[Sequence[str]], bars: Sequence[float], *, names: int) -> None:
-    """Print a table with a bar at the end of each row. ``bars`` has the length of each bar, from 0 to 1.
+    """Print a table with a horizontal bar at the end of each row. ``bars`` gives the length of each bar, from 0 to 1.
 
-    The first ``names`` columns have names, and the others numbers. On a narrow terminal, the bars are shorter.
+    ``names`` is the number of leading columns that contain text; the other columns contain numbers. On a narrow
+    terminal, the bars are shorter.
     """
     from rich.cells import cell_len
 
@@ -60,7 +61,7 @@ def show_moves(plan: Plan) -> None:
 
 
 def _bar(part: float, width: int) -> str:
-    """Return a bar with ``width`` characters for a ``part`` of 1.0."""
+    """Return a text bar that fills the fraction ``part`` (0 to 1) of ``width`` characters."""
     eighths = round(max(0.0, min(1.0, part)) * width * 8)
     try:
         "█".encode(sys.stdout.encoding or "utf-8")

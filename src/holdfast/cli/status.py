@@ -45,7 +45,9 @@ PAGE = 1000
 @click.argument("prefix", default="")
 @click.option("--all", "everything", is_flag=True, help="Show all rows of all tables, and every partition.")
 @click.option(
-    "--failovers", is_flag=True, help="Show only the last changes of leaders and owners, with all their steps."
+    "--failovers",
+    is_flag=True,
+    help="Show only the latest changes of election leaders and partition owners, with every step of each change.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the status as one JSON document.")
 @looking_options
@@ -53,7 +55,7 @@ def command(client: Client, prefix: str, everything: bool, failovers: bool, as_j
     session = client.session
     if as_json:
         view, pages = in_pages(session, prefix, lambda one: one.turnstile.address)
-        # The document is complete before anything is printed, so that an error never leaves half a document.
+        # Build the whole JSON document before printing any of it, so that an error cannot leave partial output.
         parts = [*document_pieces(view, everything, pages), "\n"]
         for start in range(0, len(parts), PAGE):
             click.echo("".join(parts[start : start + PAGE]), nl=False)
@@ -70,10 +72,11 @@ def command(client: Client, prefix: str, everything: bool, failovers: bool, as_j
 def in_pages(
     session: Session, prefix: str, order: Callable[[Listed], Any] | None = None
 ) -> tuple[Overview, Iterator[Sequence[Snapshot]]]:
-    """Read the status of everything whose name starts with ``prefix``, page by page.
+    """Read the status of all locks, elections and groups whose names start with ``prefix``,
+    one page of locks at a time.
 
-    Return the status with the first page of locks, and an iterator that reads the other pages. ``order`` is the sort
-    key of the locks. By default, those with the most waiters come first.
+    Return an overview that includes the first page of locks, and an iterator that reads the remaining pages. ``order``
+    is the sort key for the locks. By default, those with the most waiters come first.
     """
     found = drive(find(session, prefix))
     locks = found.locks if order is None else sorted(found.locks, key=order)
@@ -89,9 +92,10 @@ def named(prefix: str) -> str:
 
 
 def print_overview(view: Overview, pages: Iterable[Sequence[Snapshot]], rows: int | None, prefix: str) -> None:
-    """Print the status of an engine as tables of at most ``rows`` rows each.
+    """Print the output of `holdfast status` as tables of at most ``rows`` rows each.
 
-    ``view`` has the first page of locks, and ``pages`` has all other pages of locks.
+    Locks are listed page by page: ``view`` includes the first page, and ``pages`` yields the rest. ``prefix`` is the
+    name filter that was applied, and is mentioned if nothing matched.
     """
     from .status_output import StatusTables
 

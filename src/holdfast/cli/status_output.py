@@ -54,7 +54,7 @@ class StatusTables:
     """
 
     def __init__(self, width: int, rows: int | None = ROWS) -> None:
-        self.width = width - 4  # of a table, which is indented
+        self.width = width - 4  # the width available to a table, after its indentation
         self.wide = width >= NARROW
         self.rows = rows
 
@@ -92,7 +92,7 @@ class StatusTables:
                 yield Text(f"nobody leads {printable(one.name)}", style="red")
 
     def groups(self, groups: Sequence[GroupStatus]) -> Iterator[RenderableType]:
-        """Yield a table of groups, with the members of each."""
+        """Yield a table for the terminal that lists the member processes of each group, with their health."""
         table = self._table("name", "who", "health", "since", wide=("payload",))
         shown, rest = self._bounded([(group, member) for group in groups for member in group.members])
         for group, member in shown:
@@ -102,7 +102,9 @@ class StatusTables:
         yield from _more(rest, "member")
 
     def partitions(self, sets: Sequence[PartitionsStatus]) -> Iterator[RenderableType]:
-        """Yield a table for each set of partitions, with the numbers that each member owns and should own."""
+        """Yield a table for each set of partitions, showing how many partitions each process owns
+        and how many it should own.
+        """
         for one in sets:
             yield Text(printable(one.name) + ": " + state_of(one))
             has_loads = any(portion.load is not None for portion in one.portions)
@@ -123,9 +125,10 @@ class StatusTables:
                     yield indented(Text(place))
 
     def locks(self, locks: Sequence[Snapshot], unseen: LockTotals = NONE) -> Iterator[RenderableType]:
-        """Yield a table of locks with their holders and waiters, and a sentence about each queue.
+        """Yield a table of locks with their holders and waiters, and then a sentence about each lock that has waiters.
 
-        ``unseen`` has the numbers of locks, holders and waiters that were not read.
+        ``unseen`` counts the further locks, holders and waiters that were not fetched, so that the output can
+        say how many are left out.
         """
         table = self._table(*CLAIM, wide=CLAIM_WIDE)
         busiest_first = sorted(locks, key=lambda one: len(one.waiting), reverse=True)
@@ -144,9 +147,9 @@ class StatusTables:
         yield from (Text(waits(one)) for one in waited_for)
 
     def more_locks(self, locks: Sequence[Snapshot]) -> Iterator[str]:
-        """Yield the lines of a plain table of locks.
+        """Yield the lines of a plain-text table with the holders and waiters of ``locks``.
 
-        With very many locks, this is much faster than a table of the library rich.
+        For very many locks, this is much faster than rendering a table with the ``rich`` library.
         """
         rows: list[tuple[str, ...]] = [CLAIM + CLAIM_WIDE if self.wide else CLAIM]
         rows += [self._cells(one, claim) for one in locks for claim in one.claims]
@@ -161,7 +164,9 @@ class StatusTables:
         return (*cells, span(claim.remaining_s), str(claim.token)) if self.wide else cells
 
     def failovers(self, failovers: Sequence[Failover]) -> Iterator[RenderableType]:
-        """Yield a table of the last changes of leaders and owners, with their place and duration."""
+        """Yield a table of recent failovers: when an election or partition got a new leader or
+        owner, and how long that took.
+        """
         table = self._table("when", "where", "what", "took", wide=("why", "by"))
         for one in failovers:
             change = one.change
@@ -222,7 +227,9 @@ def health(member: MemberStatus) -> str:
 
 
 def state(portion: MemberPartitions) -> str:
-    """Return the state of a member that shares partitions, such as ``alive`` or ``leaving``."""
+    """Return the text that the status table shows for a process that shares partitions, such
+    as ``alive`` or ``leaving``.
+    """
     if portion.member is not None:
         return health(portion.member)
     if portion.leaving:
@@ -231,7 +238,7 @@ def state(portion: MemberPartitions) -> str:
 
 
 def state_of(one: PartitionsStatus) -> str:
-    """Return a line with the numbers of partitions that are owned, moving or without an owner."""
+    """Return a line of text that says how many partitions are owned, are moving between owners, or have no owner."""
     owned = sum(1 for place in one.places if place.owner)
     parts = [f"all of {one.count:,} owned" if owned == one.count else f"{owned:,} of {one.count:,} owned"]
     if handed := len(one.handed_over):
@@ -242,7 +249,10 @@ def state_of(one: PartitionsStatus) -> str:
 
 
 def _unsettled(one: PartitionsStatus) -> Iterator[str]:
-    """Yield lines about moving and ownerless partitions, such as ``2 partitions without an owner``."""
+    """Yield a status line for each set of partitions that were declined, are changing owner, or have no owner.
+
+    An example is ``2 partitions without an owner``.
+    """
     for partition, names in one.declined.items():
         yield f"partition {partition} was declined by {printable(', '.join(names))}"
     moves: dict[tuple[str, str], int] = {}
@@ -256,7 +266,7 @@ def _unsettled(one: PartitionsStatus) -> Iterator[str]:
 
 
 def _places(places: Sequence[PartitionStatus]) -> Table:
-    """Return a table with the present and the intended owner of each partition."""
+    """Return a table that shows, for each partition, which process owns it now and which one should own it."""
     has_loads = any(place.load is not None for place in places)
     table = plain_table("partition", "who", "should own", "token", *(["load"] if has_loads else []))
     for place in places:
@@ -275,9 +285,10 @@ def _load(load: float | None) -> str:
 
 
 def waits(lock: Snapshot) -> str:
-    """Return a sentence about a lock's queue: the waiting clients, and the holder.
+    """Return a line of status text that says how many clients wait for ``lock``, and who holds it.
 
-    For example: ``3 wait for lock:invoice, the first for 12 s; held by a:12, which came 40 s ago``.
+    For example: ``3 wait for lock:invoice, the first for 12 s; held by a:12, which came 40 s ago``. Here ``a:12`` is
+    the holder's name, and it asked for the lock 40 seconds ago.
     """
     waiting, holding = lock.waiting, lock.admitted
     first_s = max(claim.age_s for claim in waiting)
@@ -292,7 +303,9 @@ def waits(lock: Snapshot) -> str:
 
 
 def story(failover: Failover) -> Iterator[str]:
-    """Yield lines about a change of a leader or owner: the reason, and the time of each step."""
+    """Yield the lines that describe one failover of a leader or partition owner: its reason,
+    and the time of each step.
+    """
     change = failover.change
     yield f"{printable(failover.address)}: {printable(change.what)}"
     for label, text in (("why", change.why), ("by", change.by)):

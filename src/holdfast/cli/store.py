@@ -71,12 +71,17 @@ for _verb in store_data.VERBS:
 @click.option(
     "--adopt",
     is_flag=True,
-    help="Take over the nodes of an existing store with their data, because its list of nodes was lost, or is to be in "
-    "this engine from now on. Give the same names, weights, zones and numbers as before.",
+    help=(
+        "Take over the nodes of an existing store, and keep their data. Use this if the store's list of nodes "
+        "was lost, or should be kept in this engine from now on. Give the same node names, weights, zones and "
+        "numeric options as before."
+    ),
 )
 @engine_options
 def create(client: Client, name: str, nodes: Nodes, adopt: bool, **options: int) -> None:
-    """Create a store on these nodes. All nodes have to answer, and must not have data of another store of this name."""
+    """Create a replicated key-value store on the given nodes (servers). All nodes must be reachable, and must not have
+    data of another store with the same name.
+    """
     StoreAdmin.create(client, name, unique_nodes(nodes), adopt=adopt, **options)
     say(f"{'took over' if adopt else 'created'} the store {name} on {len(nodes)} nodes")
 
@@ -103,7 +108,10 @@ def plan(client: Client, name: str, wanted: dict[str, Any] | None, as_json: bool
     type=click.FloatRange(0.01, 1),
     default=0.5,
     show_default=True,
-    help="Spend this share of the time on copying. A smaller one disturbs users less.",
+    help=(
+        "Spend this fraction of the time on copying data between nodes. A smaller value disturbs the store's "
+        "clients less."
+    ),
 )
 @engine_options
 def apply(client: Client, name: str, wanted: dict[str, Any] | None, effort: float) -> None:
@@ -143,7 +151,7 @@ def status(client: Client, name: str, map: StoreMap | None, as_json: bool) -> No
 @click.option(
     "--accept-loss",
     is_flag=True,
-    help="Use nodes again that have lost their data, even if the other copies are lost, too.",
+    help=("Put nodes that have lost their data back into service, even if the other copies of that data are lost too."),
 )
 @engine_options
 def repair(client: Client, name: str, map: StoreMap | None, accept_loss: bool) -> None:
@@ -188,16 +196,16 @@ def wait(client: Client, name: str, map: StoreMap | None, timeout: float | None)
 @static_nodes
 @engine_options
 def set_url(client: Client, name: str, map: StoreMap | None, urls: tuple[tuple[str, str], ...]) -> None:
-    """Change the URLs of nodes whose servers got another address, another name in DNS, or another password.
+    """Change the URLs of a store's nodes after their servers got a new address, DNS name or password.
 
-    NODE is a name that `holdfast store status` shows. The nodes keep their data, and programs follow the change.
-    To keep passwords out of the list of processes, write file:PATH in place of a URL.
+    NODE is a name that `holdfast store status` shows. The nodes keep their data, and running programs switch to the new
+    URLs. To keep passwords out of the process list, write file:PATH in place of a URL.
 
-    If the list of nodes is in your code, give the present one by --node. Then this checks the new servers, and prints
-    the list for your code.
+    If your code lists the nodes itself, pass the current list with --node. The command then checks the new servers, and
+    prints the updated list for you to put into your code.
     """
     if len(dict(urls)) < len(urls):
-        raise Misuse("a node is given twice")
+        raise Misuse("a node is given twice: give only one new URL for each node")
     changed = _admin(client, name, map).set_urls(dict(urls))
     say(f"changed the URLs of {', '.join(dict(urls))}; before you stop another server, run {changed.command('wait')}")
     if map is not None:
@@ -207,7 +215,9 @@ def set_url(client: Client, name: str, map: StoreMap | None, urls: tuple[tuple[s
 
 
 def _admin(client: Client, name: str, map: StoreMap | None) -> StoreAdmin:
-    """Return the administration of a store: of one that ``map`` describes, or of one whose map the engine has."""
+    """Return a `StoreAdmin` for the store ``name``. It uses the list of nodes in ``map`` if given, or else the list
+    that is saved on the client's engine.
+    """
     return StoreAdmin(client if map is None else None, name, map=map)
 
 

@@ -42,9 +42,11 @@ PROGRESS_S = 1.0
 
 
 def _with_store(command: Callable[..., Any], *, creates: bool = False) -> Callable[..., Any]:
-    """Let a command get an open store as its argument ``store``, and add the options that say where its nodes are.
+    """Decorate a CLI command so that it receives an open key-value store as its argument ``store``. Also add the
+    options that say where the store's nodes are.
 
-    A store that is a list of nodes is created at its first use only if ``creates`` is set.
+    If the user lists the nodes explicitly and the store does not exist on them yet, it is created
+    only if ``creates`` is true.
     """
 
     @functools.wraps(command)
@@ -62,14 +64,17 @@ def _check_exists(map: StoreMap) -> None:
     nodes = StoreAdmin(None, map.name, map=map).status(passive=True).nodes
     if all(node.state == UNMARKED for node in nodes):
         raise Misuse(
-            f"these nodes have no store {map.name!r}: check its name. If all of them were restarted, see "
-            f"{map.command('status')}"
+            f"these nodes have no store {map.name!r}: check the store's name. If all nodes were restarted, "
+            f"check their state with {map.command('status')}"
         )
 
 
 @contextmanager
 def _opened(client: Client, name: str, map: StoreMap | None) -> Generator[ShardedStore]:
-    """Open a store whose map is in the engine of ``client``, or one that is a list of nodes."""
+    """Open the key-value store ``name`` for the duration of a ``with`` block.
+
+    ``map`` lists the store's nodes. If it is None, the list is loaded from the engine of ``client``.
+    """
     if map is None:
         store = ShardedStore(client, name=name, within_s=WITHIN_S, keep=False)
     else:
@@ -83,7 +88,12 @@ def _opened(client: Client, name: str, map: StoreMap | None) -> Generator[Sharde
 @click.command("keys", cls=Verb, short_help="List the keys of a store.")
 @click.argument("name")
 @click.argument("prefix", default="")
-@click.option("--json", "as_json", is_flag=True, help="Print each key as a JSON object, with key64 if it is no text.")
+@click.option(
+    "--json",
+    "as_json",
+    is_flag=True,
+    help="Print each key as a JSON object. A key that is not valid text is base64-encoded, in the field key64.",
+)
 @_with_store
 def keys(store: ShardedStore, prefix: str, as_json: bool) -> None:
     """List the keys of a store that begin with PREFIX, one on each line, while the store is in use."""
@@ -120,17 +130,23 @@ def export(store: ShardedStore, prefix: str) -> None:
 @click.argument("source", type=FILE)
 @click.option("--replace", is_flag=True, help="Replace values that the store has for the same keys.")
 @click.option("--dry-run", is_flag=True, help="Say what would be written, and write nothing.")
-@click.option("--prefix", default="", help="Of a Redis server: copy only keys that begin with this.")
-@click.option("--delete", is_flag=True, help="Of a Redis server: also delete all imported keys that it lacks.")
+@click.option(
+    "--prefix", default="", help="When importing from a Redis server, copy only the keys that begin with this prefix."
+)
+@click.option(
+    "--delete",
+    is_flag=True,
+    help="When importing from a Redis server, also delete previously imported keys that the server no longer has.",
+)
 @functools.partial(_with_store, creates=True)
 def import_(store: ShardedStore, source: str, replace: bool, dry_run: bool, prefix: str, delete: bool) -> None:
-    """Write data into a store, with their lifetimes. SOURCE is a file from `holdfast store export`, - for stdin, or the
-    URL of a Redis server, as redis://host, file:PATH or env:NAME.
+    """Import keys, with their values and lifetimes, into a store. SOURCE is a file from `holdfast store export`, - for
+    stdin, or the URL of a Redis server, given as redis://host, file:PATH or env:NAME.
 
-    Values that programs have written into the store are kept. An import that was interrupted can be started again.
+    Values that programs have already written to the store are kept. An interrupted import can be run again.
 
-    The strings of a Redis server are copied while it is in use, and then compared. Keys of other types are named. The
-    exit code is 1 if there are any, or if values still changed at the end.
+    A Redis server may stay in use: its strings are copied, and then compared with the copies. Keys of other types are
+    listed but not copied. The exit code is 1 if there are such keys, or if values were still changing at the end.
     """
     if "://" in source or source.startswith(("file:", "env:")):
         url = read_url(source)
@@ -140,7 +156,10 @@ def import_(store: ShardedStore, source: str, replace: bool, dry_run: bool, pref
             sys.exit(1)
         return
     if prefix or delete:
-        raise Misuse("--prefix and --delete are for Redis servers; to import a part of a store, export only that part")
+        raise Misuse(
+            "--prefix and --delete are for Redis servers, not for export files; to import a part of a store, "
+            "export only that part"
+        )
     with _stream(source) as stream:
         items = dump.from_lines(input_lines(stream))
         done = store.restore(items, replace=replace, dry_run=dry_run)

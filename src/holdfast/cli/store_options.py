@@ -42,10 +42,13 @@ class NodeType(ParamType[tuple[str, Server]]):
 
 
 def nodes_in_file(path: str) -> Nodes:
-    """Return the nodes in a nodes file, where they are URLs. Raises `Misuse` if the file has a mistake."""
+    """Read a store's nodes from a file that lists them by URL. Raises `Misuse` if the file is invalid."""
     found = describe(path)
     if found.options:
-        raise Misuse(f"{path}: a store has no {next(iter(found.options))}: give only nodes")
+        raise Misuse(
+            f"{path}: a store has no {next(iter(found.options))} setting, so remove it: this file must list only "
+            "the store's nodes"
+        )
     nodes: list[tuple[str, Server]] = []
     for name, (weight, zone) in found.nodes.items():
         url = f"{name}={found.urls[name]}" if name in found.urls else name
@@ -57,7 +60,10 @@ def nodes_in_file(path: str) -> Nodes:
 
 
 def _node(text: str, weight: float, zone: str | None) -> tuple[str, Server]:
-    """Return the name and the data of a node that is given as [NAME=]URL. Raises `Misuse` if the URL is not valid."""
+    """Parse a command-line argument of the form [NAME=]URL, and return the node's name and its `Server`.
+
+    Raises `Misuse` if the URL is not valid.
+    """
     name, equals, url = text.partition("=")
     named = equals and "://" not in name
     found = read_url(url if named else text)
@@ -66,7 +72,7 @@ def _node(text: str, weight: float, zone: str | None) -> tuple[str, Server]:
 
 
 class NodeUrlType(ParamType[tuple[str, str]]):
-    """The type of an argument that gives a node a new URL: NODE=URL."""
+    """A click parameter type that parses NODE=URL, which assigns a new URL to a node of a key-value store."""
 
     name = "url"
 
@@ -99,10 +105,10 @@ NODE = NodeType()
 
 
 def changes(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options ``--add``, ``--remove``, ``--drain`` and ``--weight`` to a command.
+    """Decorate a click command with the options ``--add``, ``--remove``, ``--drain`` and ``--weight``.
 
-    They describe a change of a store's nodes. The command gets their values as a dictionary in its argument ``wanted``,
-    or None if no such option is given.
+    These options describe a change to a store's nodes. The command receives their values as a dictionary in its
+    argument ``wanted``, which is None if none of them is given.
     """
 
     @functools.wraps(command)
@@ -129,7 +135,13 @@ def changes(command: Callable[..., Any]) -> Callable[..., Any]:
             "--drain", multiple=True, metavar="NODE", help="Move all data away from a node, but keep it in the list."
         ),
         click.option("--remove", multiple=True, metavar="NODE", help="Remove a node, also if it is dead. Repeatable."),
-        click.option("--add", type=NODE, multiple=True, metavar=NODE_FORM, help="Add a node. Repeatable."),
+        click.option(
+            "--add",
+            type=NODE,
+            multiple=True,
+            metavar=NODE_FORM,
+            help="Add a node (a server) to the store. This option can be given more than once.",
+        ),
     ):
         decorated = option(decorated)
     return decorated
@@ -150,9 +162,10 @@ STATIC_NODE_HELP = (
 
 
 def store_options(command: Callable[..., Any], texts: tuple[str, str, str, str] = NODE_HELP) -> Callable[..., Any]:
-    """Add the options ``--node``, ``--nodes``, ``--replicas``, ``--write`` and ``--read`` to a command.
+    """Add the options ``--node``, ``--nodes``, ``--replicas``, ``--write`` and ``--read`` to a click command.
 
-    ``texts`` has the help of all but ``--nodes``. The command gets all nodes in its argument ``nodes``.
+    ``texts`` holds the help texts of ``--node``, ``--replicas``, ``--write`` and ``--read``, in this order. The command
+    receives the nodes from both ``--node`` and ``--nodes`` in its argument ``nodes``.
     """
     node, replicas, write, read = texts
 
@@ -171,7 +184,10 @@ def store_options(command: Callable[..., Any], texts: tuple[str, str, str, str] 
             type=FILE,
             multiple=True,
             metavar="FILE",
-            help="Read the nodes from a file with one URL on each line, or any other that `holdfast place` reads.",
+            help=(
+                "Read the store's nodes from FILE, which has one URL per line or any other format that `holdfast "
+                "place` accepts."
+            ),
         ),
         click.option("--node", "nodes", type=NODE, multiple=True, metavar=NODE_FORM, help=node),
     ):
@@ -180,9 +196,9 @@ def store_options(command: Callable[..., Any], texts: tuple[str, str, str, str] 
 
 
 def static_nodes(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add options to a command, with which users can list the nodes of a store.
+    """Decorate a click command with options for listing a store's nodes directly on the command line.
 
-    The command gets the listed nodes in its argument ``map``, or None if the user lists no nodes.
+    The command receives these nodes as a `StoreMap` in its argument ``map``, which is None if the user lists no nodes.
     """
 
     @functools.wraps(command)

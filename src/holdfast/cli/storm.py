@@ -89,7 +89,10 @@ def _listed(known: dict[str, str]) -> str:
     type=URL,
     multiple=True,
     metavar="NAME|URL",
-    help="Start and test an engine by name, or test yours by URL. Repeatable.  [default: sqlite, redis]",
+    help=(
+        "The engine to test: a name to start a test server of that kind, or the URL of your own server. "
+        "Repeatable.  [default: sqlite, redis]"
+    ),
 )
 @click.option(
     "--for",
@@ -98,11 +101,13 @@ def _listed(known: dict[str, str]) -> str:
     default="60s",
     show_default=True,
     metavar="TIME",
-    help="Test each engine for this time.",
+    help="Run the test for TIME on each engine (lock backend).",
 )
 @list_option("--workload", "workloads", type=NameList(WORKLOADS), help="Run only these workloads, separated by commas.")
 @list_option(
-    "--faults", type=NameList(("none", *FAULTS)), help="Cause only these faults, separated by commas; or none."
+    "--faults",
+    type=NameList(("none", *FAULTS)),
+    help="Inject only these faults, separated by commas. Give 'none' to inject no faults.",
 )
 @click.option(
     "--members",
@@ -124,7 +129,7 @@ def _listed(known: dict[str, str]) -> str:
     default="2s",
     show_default=True,
     metavar="TIME",
-    help="Use leases of this length, or the shortest that the engine allows.",
+    help="Use leases of this length. If the engine does not allow it, its shortest lease length is used.",
 )
 @click.option(
     "--out",
@@ -135,7 +140,7 @@ def _listed(known: dict[str, str]) -> str:
     "--rival",
     "rivals",
     type=NameList(RIVALS),
-    help="Test the locks of these libraries, and those of holdfast, under the same faults.",
+    help="Compare holdfast with these other lock libraries, by running the same fault-injection test on each.",
 )
 @click.option("--yes", is_flag=True, help="Test engines on other machines without asking first.")
 def command(
@@ -154,7 +159,10 @@ def command(
     folder = out or Path(f"holdfast-storm-{time.strftime('%Y%m%d-%H%M%S')}-{seed}")
     if rivals is not None:
         if engines or workloads:
-            raise Misuse("--rival chooses the engine and the workload: leave --engine and --workload out")
+            raise Misuse(
+                "--rival chooses the engine and the workload itself, so it cannot be combined with --engine or "
+                "--workload"
+            )
         check_new([folder / place for place in {RIVALS[name].engine for name in rivals}])
         with delayed_interrupts() as check:
             chosen = [name for name in faults or ENDURED if name != "none"]
@@ -196,13 +204,16 @@ def ask_first(url: str, yes: bool) -> None:
     Raises `Misuse` if the URL is wrong, or if there is no terminal to ask on.
     """
     if "://" not in url:
-        raise Misuse(f"{url!r} is neither a URL nor one of {', '.join(SITES)}")
+        raise Misuse(f"the engine {url!r} is neither a URL nor one of the names {', '.join(SITES)}")
     existing_target(url)
     if yes or is_local(url):
         return
     shown = str(url)
     if not at_a_terminal():
-        raise Misuse(f"{shown} is not on this machine, and there is no terminal to ask on: give --yes to test it")
+        raise Misuse(
+            f"the engine {shown} is not on this machine, and there is no terminal to ask for confirmation: give "
+            "--yes to test it anyway"
+        )
     click.confirm(
         f"{shown} is not on this machine. Test it, with names in a namespace of their own?", abort=True, err=True
     )
@@ -262,9 +273,10 @@ def targets(engines: Sequence[str], ttl_s: float) -> Generator[tuple[str, Abstra
 def planned(
     target: StormTarget, workloads: list[str] | None, faults: list[str] | None, seconds: float, members: int, seed: int
 ) -> StormPlan:
-    """Return the plan of a test with the given workloads and faults, by default all possible ones.
+    """Return the settings of a fault-injection test that runs ``members`` processes for ``seconds`` seconds.
 
-    Raises `Unsupported` if a given workload or fault is not possible on the engine.
+    If ``workloads`` or ``faults`` is None, the default ones that are possible on the engine are used. Raises
+    `Unsupported` if an explicitly given workload or fault is not possible on the engine.
     """
     capabilities = engine_for(target.url).capabilities
     refused = unsupported_workloads(capabilities, workloads or list(WORKLOADS))
@@ -274,7 +286,10 @@ def planned(
     for what, given_names, found in (("workload", workloads, refused), ("fault", faults, impossible)):
         for name, why in found.items():
             if given_names:
-                raise Unsupported(f"the {what} {name} is not possible on {target.title}: {why}")
+                raise Unsupported(
+                    f"the {what} {name} is not possible on {target.title}, so this fault-injection test "
+                    f"cannot use it: {why}"
+                )
     return StormPlan(
         tuple(name for name in workloads or WORKLOADS if name not in refused),
         tuple(name for name in chosen if name not in impossible),

@@ -10,7 +10,8 @@ from typing import Any, TextIO
 
 def prepare_streams() -> None:
     """Make the standard streams usable. Output to a closed one is discarded."""
-    # If a standard stream is closed, a file could get its number, and commands would write into that file.
+    # Point any closed standard stream at /dev/null. Otherwise the next file opened could get its descriptor number, and
+    # output meant for that stream would end up in the file.
     for fd in range(3):
         try:
             os.fstat(fd)
@@ -29,12 +30,16 @@ def is_terminal(stream: TextIO | None) -> bool:
 
 
 def can_overwrite(stream: TextIO | None) -> bool:
-    """Return whether a standard stream is a terminal that can change what it shows. That of Emacs cannot."""
+    """Return whether ``stream`` is a terminal on which printed text can be overwritten. A "dumb" terminal, such as that
+    of Emacs, does not allow this.
+    """
     return is_terminal(stream) and os.environ.get("TERM", "").lower() not in ("dumb", "unknown")
 
 
 def has_input() -> bool:
-    """Return whether stdin can have input: it is neither closed nor a terminal, where nobody types long lists."""
+    """Return whether to read input from stdin: it must be open, and must not be a terminal, since
+    nobody types long lists by hand.
+    """
     return sys.stdin is not None and not sys.stdin.isatty()  # pyright: ignore[reportUnnecessaryComparison]
 
 
@@ -57,10 +62,12 @@ class _MessageFile(io.FileIO):
 
 
 def _buffered(file: io.FileIO, stream: Any) -> Any:
-    """Return a text stream that writes to ``file`` and has the encoding of ``stream``, which is None if it was closed.
+    """Return a line-buffered text stream on ``file`` that replaces the standard stream
+    ``stream``, with the same encoding.
 
-    PYTHONUNBUFFERED has no effect on it: without a buffer, Python ignores that a full disk took only a part of a text.
-    Consoles of Windows have a stream of their own, which is returned unchanged.
+    ``stream`` is None if that standard stream was closed. The result is buffered even if PYTHONUNBUFFERED is set,
+    because without a buffer Python ignores partial writes to a full disk. On Windows, whose consoles need a special
+    stream, ``stream`` is returned unchanged.
     """
     if os.name != "posix" and stream is not None:
         return stream

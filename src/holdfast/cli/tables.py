@@ -20,7 +20,10 @@ SHORT_WORD = 12
 
 
 class _Widths(NamedTuple):
-    """The width that a column needs to keep its words whole, and the one that it needs to keep its lines whole."""
+    """The minimum and maximum width of a table column.
+
+    At the width ``least``, no word has to be split. At the width ``most``, no line has to be wrapped.
+    """
 
     least: int
     most: int
@@ -35,10 +38,11 @@ def plain_table(*headers: str, numbers: Container[str] = ()) -> Table:
 
 
 def fitted(table: Table, width: int) -> RenderableType:
-    """Return a table that fits ``width`` characters, or its rows as texts if they have too many columns for that.
+    """Fit a table into ``width`` characters and return it. If it has too many columns to fit, return its
+    rows as plain text instead.
 
-    The cells must be strings. Those in columns with ``no_wrap`` stay on one line. Elsewhere, long texts continue on the
-    next line. Numbers stay with their units, and only words longer than a third of the width are broken.
+    The table's cells must be strings. In columns with ``no_wrap`` they stay on one line; in other columns, long texts
+    wrap. Numbers stay with their units, and only words longer than a third of the width are broken.
     """
     gap = table.padding[1] + table.padding[3]
     needed = [_widths(column, max(SHORT_WORD, width // 3)) for column in table.columns]
@@ -66,9 +70,10 @@ def _widths(column: Column, longest_word: int) -> _Widths:
 
 
 def _as_texts(table: Table, width: int) -> Iterator[tuple[str, int]]:
-    """Yield lines about each row, with their indentation: ``first cell  name: cell  name: cell``.
+    """Render a table as plain lines for a narrow terminal, and yield each line with its indentation level.
 
-    The first cell has a name only if it is a number.
+    A row becomes ``first cell  heading: cell  heading: cell``, wrapped at ``width``. The first cell gets its column
+    heading only if it starts with a digit.
     """
     names = [str(column.header).replace("-\n", "-").replace("\n", " ").strip() for column in table.columns]
     for row in zip(*(map(str, column.cells) for column in table.columns), strict=True):

@@ -16,10 +16,11 @@ from .streams import is_terminal
 
 
 class TerminalControl:
-    """What the user wants of a full-screen view. ``wake`` is called after each change of these attributes.
+    """The state of a full-screen terminal view that key presses and signals change: quit, suspend or resize.
 
-    ``exit_code`` is None until the user presses q or a signal ends the program. ``is_suspended`` is true after Ctrl-Z,
-    until `suspend` is called. ``is_resized`` is true after a change of the window's size.
+    ``exit_code`` is None until the user presses q or a signal ends the program. ``is_suspended`` is true after
+    Ctrl-Z, until `suspend` is called. ``is_resized`` is true after the window was resized. ``wake`` is called
+    whenever one of these attributes changes.
     """
 
     def __init__(self, wake: Callable[[], object]) -> None:
@@ -84,7 +85,7 @@ class TerminalControl:
             self._wake()
 
     def _take_keys(self) -> None:
-        """Let the terminal pass on each key at once, and not show it."""
+        """Put the terminal into cbreak mode, so that each key press is delivered at once and is not echoed."""
         import termios
         import tty
 

@@ -27,10 +27,11 @@ AFTER_CMD = {
 
 
 class Verb(click.Command):
-    """A verb of the command, such as ``holdfast run``.
+    """A subcommand of ``holdfast``, such as ``holdfast run``, with stricter checks of its arguments than click's.
 
-    An option that counts once is refused if it is given with different values. If CMD has options and no ``--`` stands
-    before it, they are refused, or read as those of this verb with a message.
+    A single-valued option is refused if it is given several times with different values. If the user's command
+    (CMD) has options but no ``--`` before it, these options are either refused, or read as options of the
+    subcommand with a message that says so.
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -43,7 +44,9 @@ class Verb(click.Command):
         return super().parse_args(ctx, args)
 
     def _check(self, ctx: click.Context, args: Sequence[str]) -> None:
-        """Raise `click.UsageError` for mistakes that click does not notice."""
+        """Raise `click.UsageError` for command line mistakes that click does not notice, such as
+        conflicting values for one option.
+        """
         try:
             words = self._unmarked_cmd(ctx, args)
         except click.NoSuchOption:
@@ -60,10 +63,11 @@ class Verb(click.Command):
     def _read(
         self, ctx: click.Context, args: Sequence[str], *, interspersed: bool = True, only: Container[str] | None = None
     ) -> tuple[list[str], dict[click.Option, list[Any]]]:
-        """Return the arguments that are no options, and the values of each option.
+        """Parse the command line ``args``, and return its positional arguments and a dict with all the
+        values given for each option.
 
-        If not ``interspersed``, stop at the first of these arguments. ``only`` has the names of the known options; all
-        are known by default. Raises `click.UsageError`.
+        If ``interspersed`` is false, stop parsing options at the first positional argument. If ``only`` is given,
+        recognise only the options with these names. Raises `click.UsageError` for invalid options.
         """
         options = [param for param in self.params if isinstance(param, click.Option)]
         options.append(click.Option(sorted({"--help", *self.get_help_option_names(ctx)}), is_flag=True))
@@ -82,7 +86,10 @@ class Verb(click.Command):
         return rest, {option: values[str(number)] for number, option in enumerate(options) if str(number) in values}
 
     def _unmarked_cmd(self, ctx: click.Context, args: Sequence[str]) -> list[str]:
-        """Return the words of CMD if there is no ``--`` before it, or else nothing."""
+        """Return the words in ``args`` that make up CMD, the user's command to run, if they are not preceded by ``--``.
+
+        Return an empty list if they are, or if this subcommand takes no CMD.
+        """
         arguments = [param for param in self.params if isinstance(param, click.Argument)]
         if not arguments or arguments[-1].type is not CMD:
             return []
@@ -95,9 +102,11 @@ class Verb(click.Command):
         return rest
 
     def _check_cmd(self, ctx: click.Context, words: Sequence[str]) -> None:
-        """Print a message if this verb reads options among the words of CMD, which has no ``--`` before it.
+        """Check for ambiguous options in ``words``, the command that the user wants holdfast to run, when
+        no ``--`` comes before it.
 
-        Raise `click.UsageError` for other options there.
+        Print a notice if holdfast takes some of these options as its own. Raise `click.UsageError` if
+        there are any other options.
         """
         cmd, path = words[0], ctx.command_path
         known = {"--help", *AFTER_CMD.get(self.name or "", "").split()}
@@ -106,15 +115,17 @@ class Verb(click.Command):
         except click.UsageError as wrong:
             option = getattr(wrong, "option_name", "--option")
             raise click.UsageError(
-                f"{option} after {cmd}: if it is for {cmd}, put -- before {cmd}, as in -- {cmd} {option}; if it is for "
-                f"{path}, put it before {cmd}",
+                f"{option} after {cmd} is ambiguous: if it is for {cmd}, put -- before {cmd}, as in -- {cmd} "
+                f"{option}; if it is for {path}, put it before {cmd}",
                 ctx,
             ) from None
         if taken := [*map(_names, given), *["--"] * ("--" in words)]:
             say(f"{', '.join(taken)} after {cmd} is read by {path}; if it is for {cmd}, put -- before {cmd}")
 
     def _check_hyphens(self, ctx: click.Context, args: Sequence[str]) -> None:
-        """Raise `click.UsageError` if an option has one hyphen instead of two, or a dash from a text program."""
+        """Raise `click.UsageError` if a long option is written with one hyphen instead of two, or with an en or em dash
+        such as word processors insert.
+        """
         known = {name.lstrip("-") for param in self.params for name in param.opts if name.startswith("--")}
         for arg in takewhile(lambda arg: arg != "--", args):
             name = arg.partition("=")[0].lstrip("-\N{EN DASH}\N{EM DASH}")

@@ -47,7 +47,7 @@ EVENTS = 6
     default="1s",
     show_default=True,
     metavar="TIME",
-    help="Read the status again after TIME at the latest.",
+    help="Refresh the status at least once every TIME.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print each event as a JSON document on one line.")
 @looking_options
@@ -69,7 +69,9 @@ def line(event: StatusEvent) -> str:
 
 
 def show(follower: StatusFollower) -> None:
-    """Show the status on the terminal until q is pressed or a signal comes, and exit."""
+    """Show the live status of the engine in the terminal until the user presses q or a signal such as SIGTERM
+    arrives. Then exit the program.
+    """
     from rich.console import Console
     from rich.live import Live
 
@@ -84,7 +86,9 @@ def show(follower: StatusFollower) -> None:
                 while control.exit_code is None and not control.is_suspended:
                     if control.is_resized:
                         control.is_resized = False
-                        follower.mailbox.post(Signal(CHANGED))  # a change may have been signalled at the same time
+                        # After a terminal resize, only redraw the screen. A change notification may have been consumed
+                        # together with the resize, so post one to have the status read in the next iteration.
+                        follower.mailbox.post(Signal(CHANGED))
                     else:
                         events.extend(drive(follower.look()))
                     live.update(screen(follower, list(events), console.width, console.height), refresh=True)
@@ -120,7 +124,9 @@ def screen(follower: StatusFollower, events: list[StatusEvent], width: int, heig
 
 
 def heading(follower: StatusFollower) -> Any:
-    """Return the first line of the screen: the time of the status, or the length of an outage."""
+    """Return the top line of `holdfast watch`: when the status was read and, in an outage, how long the
+    engine has been unreachable.
+    """
     from rich.text import Text
 
     if follower.out_since is None:

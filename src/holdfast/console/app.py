@@ -51,10 +51,13 @@ MEDIA_TYPES = {
 class ConsoleSettings:
     """The settings of the web console.
 
-    ``engine`` is the engine's name as the page shows it. Requests for changes need the ``token``; with ``closed``, all
-    requests need it. ``names`` are host names under which browsers may open the page. ``stores`` are the names of the
-    stores that the page shows. With ``probe``, the console acquires a lock of its own each second, to measure how long
-    that takes.
+    ``engine`` is the engine's name as the page shows it. ``token`` is the access token that a browser must
+    send in order to change anything, such as to evict a lock's holder. If ``closed`` is true, it is needed
+    to view the status as well.
+
+    ``names`` are host names under which browsers may open the page. ``stores`` are the names of the
+    key-value stores that the page shows. With ``probe``, the console acquires a lock of its own each second,
+    to measure how long that takes.
     """
 
     engine: str
@@ -101,26 +104,28 @@ class Console:
         yield
 
     def close(self) -> None:
-        """End the connections of all open pages, and stop reading the status of the engine."""
+        """Shut down this web application: disconnect all browsers, and stop polling the status of locks."""
         self._stores.close()
         self._hub.close()
 
-    # -- requests that change nothing
+    # The next two HTTP handlers only serve to display the status; they change nothing on the engine.
 
     async def events(self, request: Request) -> Response:
-        """Send the status of lock servers, and each change, to a page in the browser as server-sent events."""
+        """Stream the status of locks, and every later change, to the console's web page as server-sent events."""
         self._check(request, self._settings.closed)
         updates = self._hub.follow(request.query_params.get("page", ""))
         return StreamingResponse(updates, media_type="text/event-stream")
 
     async def view(self, request: Request) -> Response:
-        """Remember which locks a page in a browser shows. Their status is then read every second."""
+        """Handle the request in which a browser page reports which locks it shows. The status of these locks
+        is then read every second.
+        """
         self._check(request, self._settings.closed)
         body = await _read_body(request, page=str, addresses=list)
         self._hub.set_view(body["page"], [one for one in body["addresses"] if _is_lock(one)])
         return Response(status_code=204)
 
-    # -- requests for changes
+    # The following HTTP handlers change the state of locks, elections or stores.
 
     async def evict(self, request: Request) -> Response:
         """Take a lock away from one client, or remove that client from its queue.
@@ -136,7 +141,7 @@ class Console:
 
         owners = await run_in_threadpool(evict_claim)
         if not owners:
-            raise Misuse("the lock is not held or waited for under this token any more")
+            raise Misuse("nothing to evict: no client holds or waits for the lock with this token any more")
         log.warning("evicted %s from %s:%s (token %s)", owners[0], body["kind"], body["name"], body["token"])
         self._hub.refresh()
         return JSONResponse({"owner": owners[0]})
@@ -151,11 +156,12 @@ class Console:
         return JSONResponse({"owner": leader.owner})
 
     async def drain(self, request: Request) -> Response:
-        """Move all data away from a node of a store. This takes two requests.
+        """Handle an HTTP request to move all data off one node of a store. The browser sends two requests: a
+        preview and a confirmation.
 
-        The first has epoch 0, and changes nothing. Its response says what would move, and has the epoch (the version)
-        of the store's list of nodes. The second request has that epoch, and starts the move unless the list has changed
-        meanwhile.
+        The preview has ``epoch`` 0, and changes nothing. The response says what would move, and gives the current
+        version of the store's node list as ``epoch``. The confirmation sends that version back. It starts the move,
+        unless the list has changed in the meantime.
         """
         self._check_change(request)
         body = await _read_body(request, store=str, node=str, epoch=int)
@@ -168,7 +174,10 @@ class Console:
         return JSONResponse({"epoch": epoch})
 
     def _check_change(self, request: Request) -> None:
-        """Raise an HTTP error if the console allows no changes, or if the token is missing or wrong."""
+        """Authorize a request that changes something, such as evicting a lock's holder.
+
+        Raises an HTTP error if the web console is read-only, or if the request's access token is missing or wrong.
+        """
         if not self._settings.changes:
             raise HTTPException(403, "this console allows no changes: start it with holdfast console --changes")
         self._check(request, True)
@@ -179,7 +188,9 @@ class Console:
 
 
 def _is_lock(address: object) -> bool:
-    """Return whether a value from a browser can be a lock's address, such as ``lock:invoice``."""
+    """Return whether a value sent by the browser is a well-formed lock address (``kind:name``,
+    such as ``lock:invoice``).
+    """
     kind, _, name = address.partition(":") if isinstance(address, str) else ("", "", "")
     return kind not in ("", *FLEET, PART) and 0 < len(name) <= MAX_NAME_BYTES
 
@@ -194,9 +205,10 @@ def _page_files() -> Iterator[tuple[str, Response]]:
 
 
 async def _read_body(request: Request, **fields: type) -> dict[str, Any]:
-    """Return the JSON object in the body of a request.
+    """Return the JSON object in the body of an HTTP request.
 
-    Raise an HTTP error unless the object has exactly these ``fields``, with values of these types.
+    The keyword arguments give the name and type of each expected field. Raise an HTTP error unless the object has
+    exactly those fields, with those types.
     """
     body = b""
     async for part in request.stream():
@@ -206,7 +218,8 @@ async def _read_body(request: Request, **fields: type) -> dict[str, Any]:
     try:
         found: Any = json.loads(body)
         if found.keys() == fields.keys() and all(type(found[name]) is kind for name, kind in fields.items()):
-            # No JSON reply can contain half of a surrogate pair, for which this line raises an error.
+            # Reject strings with a lone surrogate, which could not be sent back in a JSON reply. Encoding
+            # them here raises an error.
             json.dumps(found, ensure_ascii=False).encode()
             return dict(found)
     except (ValueError, AttributeError, RecursionError):
@@ -215,7 +228,7 @@ async def _read_body(request: Request, **fields: type) -> dict[str, Any]:
 
 
 async def _engine_error(request: Request, error: Exception) -> Response:
-    """Return the response for an error of the engine: 409 for a wrong request, otherwise 503."""
+    """Convert a holdfast exception into an HTTP response, with status 409 for `Misuse` and 503 for any other."""
     return JSONResponse({"error": str(error)}, 409 if isinstance(error, Misuse) else 503)
 
 

@@ -55,10 +55,10 @@ Publish = Callable[[str, Any], None]
 
 
 class StatusCollector:
-    """Reads the status of locks in small steps, and publishes what has changed.
+    """A poller for the web console that reads the status of locks a little at a time, and publishes what has changed.
 
-    The locks that open pages show (``in_view``) are read most often. With ``probe``, also measure regularly how long it
-    takes to acquire and release a lock.
+    The locks shown in open browser pages (``in_view``) are read most often. With ``probe``, it also measures regularly
+    how long it takes to acquire and release a lock.
     """
 
     def __init__(self, session: Session, publish: Publish, *, probe: bool = False) -> None:
@@ -66,7 +66,8 @@ class StatusCollector:
         self.follower = StatusFollower(session, see=self._gather)
         self._session, self._runtime, self._engine = session, session.runtime, session.engine
         self._publish, self._probe = publish, probe
-        self._turnstiles: dict[str, Turnstile] = {}  # maps an address to its queue, for all queues in the last listing
+        # This maps each address (kind:name) to its lock, election or other queue, as last listed by the server.
+        self._turnstiles: dict[str, Turnstile] = {}
         self._parts: dict[str, Snapshot] = {}
         self._seen_at: dict[str, float] = {}
         # Maps the address of a queue to its numbers of holders and of waiting clients.
@@ -75,14 +76,16 @@ class StatusCollector:
         self._listed = False
         self._complete = False
         self._took_s: dict[str, deque[float]] = {}  # maps a kind of request to the durations of the last such requests
-        self._requests = 0  # how many requests it took to read all elections, groups and partitions the last time
-        # The times at which to read each part of the status again.
+        self._requests = 0  # the number of requests needed for the last read of all elections, groups and partitions
+        # Each kind of status data is refreshed on its own schedule. These are the times at
+        # which the next reads are due.
         self._fleet_at = self._signalled_at = self._view_at = self._list_at = self._rest_at = 0.0
 
     async def round(self) -> None:
-        """Read those parts of the status of locks that are due to be read again.
+        """Run one polling cycle of the web console: re-read from the engine those parts of the lock status
+        that are due for a refresh.
 
-        If the engine cannot be reached, this is published, and no error is raised.
+        If the engine cannot be reached, the outage is published as a status update, and no error is raised.
         """
         if self._runtime.now() >= self._fleet_at:
             await self._read_fleet()
@@ -99,9 +102,9 @@ class StatusCollector:
             self._fleet_at = 0.0
 
     async def wait(self) -> None:
-        """Wait until the next part of the status has to be read.
+        """Wait until the web console's next status read is due.
 
-        The wait ends early if the engine reports a change, or if a user looks at other locks than before.
+        The wait ends early if the engine reports a change, or if a browser page starts to show other locks.
         """
         due = [self._fleet_at]
         if self.follower.out_since is None:
@@ -119,14 +122,17 @@ class StatusCollector:
                 self._view_at = 0.0
             signal = await self._runtime.wait_signal(mailbox, self._runtime.now())
 
-    # -- elections, groups, partitions
+    # The following methods read the status of elections, groups and partitions.
 
     async def _read_fleet(self) -> None:
-        """Read and publish the status of elections, groups and partitions, and new events."""
+        """Read the status of all elections, groups and partitions (the "fleet"), and publish it to the web
+        console with any new events.
+        """
         began, first = self._runtime.now(), self.follower.view is None
         try:
             events = await self.follower.look()
-        except HoldfastError as wrong:  # for example, because another version of holdfast has written the data
+        except HoldfastError as wrong:
+            # This happens, for example, if another version of holdfast wrote the stored status data.
             self.follower.trouble = str(wrong)
             self.follower.out_since = self.follower.out_since or self._runtime.wall()
             events = []
@@ -145,15 +151,17 @@ class StatusCollector:
             self._publish_fleet(self.follower.view)
 
     async def _gather(self, lengths: LeaseLengths, patience_s: float) -> Overview:
-        """Return the status of all elections, groups and partitions.
+        """Read and return the status of all elections, groups and partitions for the web console.
 
-        Partitions whose owner does not change are not read again: their last known status is returned.
+        After the first call, only partitions that are changing owner are read again. The others keep their
+        last known status. ``lengths`` is an object that estimates the TTL of each lease, and ``patience_s``
+        is the timeout for requests.
         """
         began = self._runtime.now()
         await self._session.call(self._engine.ping(), began + patience_s)
         call_s: float | None = self._runtime.now() - began
         if not self._listed:
-            # This request had to connect first, so its duration says nothing about the usual cost.
+            # The first ping includes the time to connect, so its duration is not recorded as a typical request time.
             call_s = None
             await self._list()
             await self._read([one for one in self._turnstiles.values() if one.kind == PART])
@@ -170,25 +178,26 @@ class StatusCollector:
         return replace(view, locks=(), announcing=announcing, read_at=self._runtime.now())
 
     def _moving(self, sets: Iterable[PartitionsStatus]) -> list[Turnstile]:
-        """Return some of the partitions that have no owner, or are changing their owner.
+        """Return the lock queues of the next batch of partitions to poll: those that have no
+        owner or are changing owner.
 
-        Partitions that were read longest ago come first.
+        The partitions whose status was read longest ago come first.
         """
         moving = [partition_turnstile(one.name, number) for one in sets for number in unsettled(one)]
         return heapq.nsmallest(BATCH, moving, key=lambda one: self._seen_at.get(one.address, 0.0))
 
     def _publish_fleet(self, view: Overview) -> None:
-        """Send the status of elections, groups and partitions to the open pages."""
+        """Send the status of elections, groups and partitions to all browser pages that show the web console."""
         fleet = document(view, everything=True)
         del fleet["locks"]
         self._publish("places", {one["name"]: one.pop("places") for one in fleet["partitions"]})
         self._publish("fleet", {"at": view.at, **fleet})
 
     async def _sample(self, call_s: float | None) -> list[float | None]:
-        """Return the next point of the charts in the web console, as five numbers. An unknown number is None.
+        """Return the next data point for the web console's charts: five numbers, each None if it is unknown.
 
-        The numbers are the time, the durations of a request and of taking a lock, and how many clients hold locks and
-        wait for them.
+        They are the current time, the duration of a request (``call_s``), the time needed to take a lock, the number of
+        lock holders, and the number of waiting clients.
         """
         lease_s = await self._time_lock() if self._probe and call_s is not None else None
         counts = zip(*self._queues.values(), strict=True) if self._queues else ((0,), (0,))
@@ -203,12 +212,14 @@ class StatusCollector:
             await self._session.release(claim_state)
         return self._runtime.now() - began
 
-    # -- locks, and partitions that do not move
+    # The following methods poll the status of locks and partitions. Partitions that are being handed to a new
+    # owner are polled separately.
 
     async def _list(self) -> None:
-        """Read the list of all names on the engine, and tell open pages of new and deleted locks.
+        """List all locks, elections and groups on the engine, and tell the open browser pages which
+        locks were added or deleted.
 
-        The status of everything in the list is read later.
+        Only the names are read here. The status of each one is read later.
         """
         began = self._runtime.now()
         before, self._turnstiles = self._turnstiles, await self._pages()
@@ -242,14 +253,16 @@ class StatusCollector:
             page = await self._session.call(self._engine.page("", page.next))
 
     async def _read_view(self) -> None:
-        """Read the locks that open pages show."""
+        """Refresh the status of the locks that are currently visible on the console's open browser pages."""
         began = self._runtime.now()
         some = [self._turnstiles.get(one) or turnstile_at(one) for one in self.in_view[:BATCH]]
         await self._read(some)
         self._view_at = began + max(EVERY_S, self._add_cost("look", len(some), began) / PART_SHARE)
 
     async def _read_next(self) -> None:
-        """Read the next batch of partitions, and of locks that no open page shows."""
+        """Read the status of the next batch of partitions and locks, among those that no
+        browser is currently displaying.
+        """
         began = self._runtime.now()
         some = [self._to_read.popleft() for _ in range(min(BATCH, len(self._to_read)))]
         await self._read(some)
@@ -260,9 +273,10 @@ class StatusCollector:
             self._rest_at = self._runtime.now() + cost_s / BUSY_SHARE
 
     async def _read(self, turnstiles: Sequence[Turnstile], give_up_at: float | None = None) -> None:
-        """Read the queues of locks and partitions, and send those of locks to open pages.
+        """Read the holders and waiters of these locks and partitions, and send the results for locks
+        to the open browser pages.
 
-        Raises `Unavailable` if the engine has not answered at the time ``give_up_at``.
+        Raises `Unavailable` if the engine has not answered by the time ``give_up_at``.
         """
         until = self._runtime.now() + self._session.patience_s if give_up_at is None else give_up_at
         snapshots = await self._session.call_many([self._engine.look(one) for one in turnstiles], until)
@@ -290,37 +304,44 @@ class StatusCollector:
                 known.pop(address, None)
 
     def _add_cost(self, kind: str, count: int, began: float) -> float:
-        """Record how long ``count`` requests took, and estimate how much work they are for the server.
+        """Record how long ``count`` status requests took, and return an estimate of their
+        cost to the server in seconds.
 
-        ``kind`` is the kind of the requests, and ``began`` when they were sent.
+        ``kind`` is the kind of the requests, and ``began`` is the time at which they were sent.
         """
         now = self._runtime.now()
         took_s = self._took_s.setdefault(kind, deque(maxlen=REMEMBERED))
         took_s.append((now - began) / max(1, count))
-        # Only the fastest requests show the cost. The others had to wait for something else.
+        # Estimate the server's work from the fastest recent request, because slower ones also include time spent
+        # waiting for something else.
         cost_s = min(*took_s, USUAL_S if len(took_s) < ENOUGH else NEVER_S) * count
         if self._complete:
-            # Locks that no page shows are read rarely, which spares the engine.
+            # Limit the load on the server: the more these requests cost, the longer the pause before polling the locks
+            # that nobody is viewing in the web console.
             self._rest_at = max(self._rest_at, began) + cost_s / SHARE
         return cost_s
 
 
 def turnstile_at(address: str) -> Turnstile:
-    """Return the queue at an address such as ``lock:invoice``, so that it can be read.
+    """Return a `Turnstile` (the description of a lock's queue) for an address such as ``lock:invoice``.
 
-    The returned capacity may be wrong, which does not matter for reading.
+    Its capacity is always 1, which may be wrong, so use it only to read the queue's status.
     """
     kind, _, name = address.partition(":")
     return Turnstile(kind, name, 1)
 
 
 def is_lock(turnstile: Turnstile) -> bool:
-    """Return whether a queue belongs to a lock of any kind."""
+    """Return whether ``turnstile`` is the queue of a lock of any kind, rather than of an
+    election, a group or partitions.
+    """
     return turnstile.kind not in (*FLEET, PART)
 
 
 def unsettled(one: PartitionsStatus) -> list[int]:
-    """Return the numbers of the partitions that have no owner, the wrong one, or one that is leaving."""
+    """Return the numbers of the partitions that are still changing hands: they have no owner, not the assigned
+    one, or one that is leaving.
+    """
     gone = {portion.name for portion in one.portions if portion.member is None}
     return [
         place.partition

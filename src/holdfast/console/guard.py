@@ -55,7 +55,9 @@ class RequestGuard:
             await self._app(scope, receive, send_protected)
 
     def _why_refused(self, headers: Headers, method: str) -> str:
-        """Return why a request is refused, or an empty text if it is allowed."""
+        """Return the reason for refusing an HTTP request to the web console, or an empty string
+        if the request is allowed.
+        """
         host = headers.get("host", "")
         if not self._is_own_host(host):
             return "the console answers only requests for IP addresses, localhost and names that --name allows"

@@ -27,9 +27,9 @@ LEAST_TOKEN = 16
 
 
 class ListeningSocket(NamedTuple):
-    """The open socket of the web console, with its URL and the settings.
+    """The listening socket of the web console, together with the console's URL and settings.
 
-    Browsers can connect before the server runs, and then wait for the page.
+    Browsers can already connect before the web server runs; their requests wait until it does.
     """
 
     socket: socket.socket
@@ -38,19 +38,22 @@ class ListeningSocket(NamedTuple):
 
 
 def listen(where: str, settings: ConsoleSettings) -> ListeningSocket:
-    """Open the socket of the web console at ``where``: [HOST][:PORT], by default 127.0.0.1:8642.
+    """Open the listening socket of the web console at ``where``: [HOST][:PORT], by default 127.0.0.1:8642.
 
-    The environment variable HOLDFAST_CONSOLE_TOKEN sets a token that requests need:
+    The environment variable HOLDFAST_CONSOLE_TOKEN sets the access token. Which requests need the
+    token depends on the address:
 
     - If other machines can reach the address, all requests need it. `Misuse` is raised if the variable is not set.
-    - At a local address, all requests need it if the variable or ``names`` are set, since other machines may then come
-      through a proxy. Otherwise only changes need it. If the variable is not set, a random token is used.
+    - At a loopback address, all requests need it if the variable or ``settings.names`` (public host names) is set,
+      since other machines may then connect through a proxy. Otherwise only requests that change something need it. If
+      the variable is not set, a random token is generated.
     """
     host, port = _parse_address(where)
     token = os.environ.get(TOKEN, "").strip()  # secrets often end with a newline, which no request can contain
     if token and len(token) < LEAST_TOKEN:
         raise Misuse(
-            f"{TOKEN} has {len(token)} characters, but {LEAST_TOKEN} at least are needed: try openssl rand -hex 16"
+            f"{TOKEN} has {len(token)} characters, but {LEAST_TOKEN} at least are needed for the web "
+            "console's access token; generate one with: openssl rand -hex 16"
         )
     is_open = not _is_loopback(host)
     if is_open and not token:
@@ -75,12 +78,14 @@ def serve(client: Client, listening: ListeningSocket) -> None:
 
 
 def server_of(client: Client, settings: ConsoleSettings) -> uvicorn.Server:
-    """Return the web server of the console. It does not log requests."""
+    """Create the uvicorn server for the web console, which shows the status of locks in a
+    browser. Requests are not logged.
+    """
     return _Server(Console(client, settings))
 
 
 class _Server(uvicorn.Server):
-    """A web server that disconnects all open pages when it stops."""
+    """The HTTP server of the web console. On shutdown, it first disconnects all connected browser pages."""
 
     def __init__(self, console: Console) -> None:
         self._console = console
@@ -92,7 +97,8 @@ class _Server(uvicorn.Server):
         )  # fmt: skip
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
-        # The server waits until all pages are closed, so close them first.
+        # The web server's shutdown waits for all browser connections to end, so disconnect
+        # the open console pages first.
         self._console.close()
         await super().shutdown(sockets)
 

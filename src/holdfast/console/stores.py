@@ -15,7 +15,9 @@ LOOK_S, MOVING_S = 5.0, 1.0
 
 
 class StoreOverview:
-    """Reads the status of stores in a background thread, and sends it to open pages."""
+    """A background poller that reads the status of key-value stores and sends it to the browsers
+    that show the web console.
+    """
 
     def __init__(self, client: Client, names: Sequence[str], publish: Callable[[str, Any], None]) -> None:
         self._client, self._names, self._publish = client, names, publish
@@ -32,12 +34,14 @@ class StoreOverview:
         self._closed.set()
 
     def plan(self, name: str, node: str) -> PlannedChange:
-        """Return which data would move if all data were moved away from a node.
+        """Return a plan of the data that would be moved if ``node`` of the store ``name`` were drained (emptied).
 
-        Raises `Misuse` if the node cannot be emptied like this.
+        Raises `Misuse` if the node cannot be drained.
         """
         if name not in self._names:
-            raise Misuse(f"the console does not show the store {name!r}: start it with --store {name}")
+            raise Misuse(
+                f"the web console was not started for the store {name!r}: restart the console with --store {name}"
+            )
         return StoreAdmin(self._client, name).plan(drain=[node])
 
     def drain(self, name: str, node: str, epoch: int) -> None:
@@ -48,7 +52,10 @@ class StoreOverview:
         """
         planned = self.plan(name, node)
         if planned.before.epoch != epoch or planned.before.moving:
-            raise Misuse("the nodes of the store have changed meanwhile: look at the new plan, and confirm again")
+            raise Misuse(
+                "the nodes of the store have changed meanwhile, so the drain was not started: review the new "
+                "plan for moving the data, and confirm again"
+            )
         self._troubles.pop(name, None)
         threading.Thread(target=self._apply, args=(name, planned), name="holdfast-console-drain", daemon=True).start()
 

@@ -26,7 +26,9 @@ MOST_BEHIND = 1000
 
 
 class OpenPage:
-    """A page of the web console that is open in a browser, its unsent messages, and the locks that it shows."""
+    """A browser page that has the web console open. It tracks the messages still to be sent to the page, and
+    which locks the page shows.
+    """
 
     def __init__(self) -> None:
         self.messages: asyncio.Queue[str | None] = asyncio.Queue()
@@ -54,7 +56,9 @@ class UpdateHub:
         self._thread = threading.Thread(target=self._collect, name="holdfast-console", daemon=True)
 
     def start(self) -> None:
-        """Start to read the engine's status before the first page is opened."""
+        """Start the thread that polls the status of the locks, so that data are ready when a browser
+        first opens the web console.
+        """
         self._wake()
         self._thread.start()
         self._leave()
@@ -67,10 +71,12 @@ class UpdateHub:
         for page in self.pages.values():
             page.messages.put_nowait(None)
 
-    # -- pages
+    # The following methods serve the pages of the web console that are open in browsers.
 
     async def follow(self, name: str) -> AsyncGenerator[str]:
-        """Yield the server-sent events for a new page: first the whole status, and then each change."""
+        """Yield the server-sent events for the newly opened browser page ``name``: first the whole status of the
+        locks, and then each change.
+        """
         page = self.pages[name] = OpenPage()
         self._wake()
         try:
@@ -88,19 +94,23 @@ class UpdateHub:
                 self._leave()
 
     def set_view(self, name: str, addresses: Sequence[str]) -> None:
-        """Remember the addresses of the locks that the page ``name`` shows now."""
+        """Record which locks are currently visible on the browser page with the id ``name``, so that their
+        status is polled most often.
+        """
         if name in self.pages:
             self.pages[name].in_view = addresses
             self._update_view()
 
     def _update_view(self) -> None:
-        """Tell the thread that reads the status of locks which of them are shown on open pages."""
+        """Tell the web console's status collector which locks the open browser pages currently show, so that it
+        refreshes these most often.
+        """
         if self._collector is not None:
             self._collector.in_view = list(dict.fromkeys(one for page in self.pages.values() for one in page.in_view))
             self.refresh()
 
     def refresh(self) -> None:
-        """Read the locks on all open pages again at once."""
+        """Trigger an immediate refresh of the status of the locks that the web console is showing in any browser."""
         if self._collector is not None:
             self._collector.follower.mailbox.post(Signal(NUDGE))
 
@@ -110,14 +120,16 @@ class UpdateHub:
         self.active.set()
 
     def _leave(self) -> None:
-        """Stop reading the status of locks after some seconds, unless a page is opened before."""
+        """Pause the polling of lock status after `LINGER_S` seconds, unless a browser opens
+        a console page before then.
+        """
         if not self._closed:
             self._pause = self._loop.call_later(LINGER_S, self.active.clear)
 
-    # -- messages
-
     def publish(self, kind: str, data: Any) -> None:
-        """Send an update to all present and future pages. Any thread may call this."""
+        """Send a status update to all connected browser pages, and keep it for pages that connect
+        later. Any thread may call this.
+        """
         if kind == "locks":
             locks = {f"{one['kind']}:{one['name']}": json.dumps(one) for one in data["locks"]}
             change = partial(self._keep_locks, locks, data["gone"])
@@ -137,11 +149,12 @@ class UpdateHub:
             self._locks.pop(address, None)
 
     def _send(self, change: Callable[[], None], text: str) -> None:
-        """Send an event to all open pages.
+        """Send the event ``text`` to all browser pages that show the web console.
 
-        ``change`` is a function that first adds the event to the data for pages that are opened later.
+        ``change`` is called first. It adds the event to the saved state that is sent to pages that are opened later.
         """
-        # A new page could miss the event if there were an `await` between this change and the sending.
+        # There must be no `await` between change() and the loop below, or a browser page that connects in
+        # between could miss the event.
         change()
         for name, page in [*self.pages.items()]:
             if page.messages.qsize() < MOST_BEHIND:
@@ -165,5 +178,8 @@ def _event(kind: str, text: str) -> str:
 
 
 def _locks_as_json(locks: Sequence[str], gone: str) -> str:
-    """Return changed and deleted locks as one JSON object. The arguments are JSON texts already."""
+    """Combine the changed locks (``locks``) and the list of deleted ones (``gone``) into one JSON object.
+
+    Both arguments are already encoded as JSON.
+    """
     return f'{{"locks":[{",".join(locks)}],"gone":{gone}}}'

@@ -31,17 +31,18 @@ POLL_MS = 200
 
 
 class CapturedStream:
-    """What one run of the command writes to stdout or stderr.
+    """The captured stdout or stderr of one run of a job's command, kept in a temporary file.
 
-    The command gets the file descriptor ``entry``. ``printed`` is the number of bytes that were printed already.
+    ``entry`` is the file descriptor to which the command writes. ``printed`` is the number of bytes that
+    have already been printed.
     """
 
     def __init__(self, files: contextlib.ExitStack) -> None:
-        # Each write goes to the end of the file, also while this process reads it.
+        # Append mode makes each write go to the end of the file, even while this process is reading from it.
         self.file = files.enter_context(tempfile.TemporaryFile("a+b", buffering=0))  # noqa: SIM115
         self.printed = 0
         self.entry = self.file.fileno()
-        self.pipe: IO[bytes] | None = None  # None when nothing more can come
+        self.pipe: IO[bytes] | None = None  # None if there is no pipe, or it has reached end of file
         self._entry: IO[bytes] | None = None
         if os.name != "nt":  # Windows cannot poll pipes, and has no /dev/stdout
             reading, self.entry = os.pipe()
@@ -50,12 +51,14 @@ class CapturedStream:
             self._entry = files.enter_context(open(self.entry, "wb", buffering=0))  # noqa: SIM115
 
     def close_entry(self) -> None:
-        """Close the end of the pipe that the command got, so that the pipe ends with the command's last process."""
+        """Close this process's copy of the write end of the pipe that captures a command's output. The pipe then
+        reaches end of file once the command and its children have closed theirs.
+        """
         if self._entry is not None:
             self._entry.close()
 
     def take(self) -> None:
-        """Copy what is in the pipe now to the file, without waiting for more."""
+        """Copy the command's output that is waiting in the pipe to the temporary file, without blocking."""
         for _ in range(PIPE_BYTES // PIECE_BYTES + 1):
             if self.pipe is None:
                 return
@@ -69,21 +72,25 @@ class CapturedStream:
                 self.pipe = None
 
     def print(self, target: int) -> None:
-        """Write what is new in the file to the file descriptor ``target``."""
+        """Write the captured output that has not been printed yet to the file descriptor ``target``."""
         self.printed = copy(self.file, self.printed, None, target)
 
     def pass_on(self, target: int) -> None:
         """Let ``cat`` copy all further output to ``target``, so that it also arrives after this process has ended."""
         if self.pipe is not None:
             os.set_blocking(self.pipe.fileno(), True)
-            # The shell ends at once, so nobody has to wait for cat.
+            # The shell starts `cat` in the background and exits at once, so this process does
+            # not have to wait for `cat`.
             code = "exec 3<&0; command -p cat <&3 2>/dev/null &"
             subprocess.run(["/bin/sh", "-c", code], stdin=self.pipe, stdout=target, check=False)
             self.pipe = None
 
 
 class CapturedOutput:
-    """What one run of the command writes to stdout and stderr. Raises `HoldfastError` if it cannot be kept."""
+    """The stdout and stderr of one run of a job's command, captured in temporary files.
+
+    Raises `HoldfastError` if the output cannot be captured.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -95,10 +102,12 @@ class CapturedOutput:
                 self._copier.start()
                 self._files = files.pop_all()
         except (OSError, RuntimeError) as error:
-            raise HoldfastError(f"the output of CMD cannot be kept ({error}): use fewer --workers") from error
+            raise HoldfastError(f"the output of CMD cannot be captured ({error}): use fewer --workers") from error
 
     def settle(self) -> bool:
-        """Capture all that the ended command has written. Return whether processes that it started may write more."""
+        """Collect the remaining output of a command that has exited. Return whether processes that the command
+        started may still write more.
+        """
         self.stdout.close_entry()
         self.stderr.close_entry()
         self._copier.join(LEFT_S)
@@ -109,7 +118,9 @@ class CapturedOutput:
             return bool(self._open_pipes())
 
     def print_rest(self) -> None:
-        """Print what came after the end of the command. What comes from now on is printed at once."""
+        """Print any output that has arrived since the job's command ended. From now on, print further
+        output as soon as it arrives.
+        """
         with self._lock:
             self._take()
             for stream, target in ((self.stderr, STDERR), (self.stdout, STDOUT)):
@@ -123,7 +134,9 @@ class CapturedOutput:
             self._files.close()
 
     def _copy(self) -> None:
-        """Copy the pipes to the files until the pipes have ended."""
+        """Copy the command's output from its stdout and stderr pipes to temporary files,
+        until both pipes are closed.
+        """
         while True:
             with self._lock:
                 self._take()
@@ -139,7 +152,8 @@ class CapturedOutput:
         for stream in (self.stdout, self.stderr):
             try:
                 stream.take()
-            except OSError as error:  # the pipe is still read, or the command would never end
+            except OSError as error:
+                # Only record the error: the pipes must still be drained, or the command would block on a full pipe.
                 self._error = error
 
     def _open_pipes(self) -> list[int]:
@@ -147,14 +161,16 @@ class CapturedOutput:
 
 
 def cannot_keep(error: OSError) -> HoldfastError:
-    """Return the error for output that does not fit into a temporary file."""
+    """Return the exception to raise if a command's output cannot be saved in a temporary file because of ``error``."""
     return HoldfastError(
         f"the output of CMD cannot be kept in a temporary file: {error.strerror}; TMPDIR can name another folder"
     )
 
 
 def copy(source: IO[bytes], start: int, end: int | None, target: int) -> int:
-    """Write a part of a file to a file descriptor, by default up to its end. Return where the part ends."""
+    """Copy the bytes from ``start`` to ``end`` of the file ``source`` to the file descriptor ``target``. If ``end`` is
+    None, copy to the end of the file. Return the offset at which the copy stopped.
+    """
     while end is None or start < end:
         size = PIECE_BYTES if end is None else min(PIECE_BYTES, end - start)
         if hasattr(os, "pread"):

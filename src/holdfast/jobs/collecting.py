@@ -19,9 +19,10 @@ LATE_S = 5.0
 
 
 class CommandOutput(io.RawIOBase):
-    """What a command prints, until it has ended and nothing more comes.
+    """A readable stream of a command's output, which ends when the command has exited and no more data arrives.
 
-    A process that the command leaves behind can keep the pipe open for ever. ``is_cut`` is True if one still did.
+    A background process started by the command can keep the pipe open for ever. ``is_cut`` is True if the stream was
+    ended while the pipe was still open.
     """
 
     def __init__(self, pipe: IO[bytes], has_ended: Callable[[], bool]) -> None:
@@ -29,7 +30,7 @@ class CommandOutput(io.RawIOBase):
         self.is_cut = False
         self._fd = pipe.fileno()
         self._has_ended = has_ended
-        self._poll = select.poll() if hasattr(select, "poll") else None  # Windows has none for pipes
+        self._poll = select.poll() if hasattr(select, "poll") else None  # Windows cannot poll pipes
         if self._poll is not None:
             self._poll.register(self._fd, select.POLLIN | select.POLLHUP)
 
@@ -50,10 +51,11 @@ class CommandOutput(io.RawIOBase):
 
 
 def collect(pipe: IO[bytes], items: int, has_ended: Callable[[], bool]) -> tuple[tuple[str, ...], tuple[int, ...], str]:
-    """Read the output of a command that runs for ``items`` items.
+    """Read the output of a command from ``pipe``, and split it among the ``items`` input items
+    that the command was given.
 
-    Return the output for each item, the numbers of the outputs that are incomplete, and an error message that is empty
-    on success. A command that runs for several items must print one line for each.
+    Return each item's output, the indexes of the outputs that were truncated, and an error message, which is empty on
+    success. A command that was given several items must print one line per item.
     """
     output = CommandOutput(pipe, has_ended)
     stream = io.BufferedReader(output, 1 << 16)
@@ -82,11 +84,13 @@ def collect(pipe: IO[bytes], items: int, has_ended: Callable[[], bool]) -> tuple
 
 
 def _shortened(output: bytes) -> tuple[str, bool]:
-    """Return an output as text, without its last newline, and whether the text had to be cut."""
+    """Decode a command's output, without its final newline, and truncate it to `OUT_BYTES` bytes. Return the text,
+    and whether it was truncated.
+    """
     output = output.removesuffix(b"\n")
     if len(output) <= OUT_BYTES:
         return output.decode(errors="surrogateescape"), False
     end = OUT_BYTES
     while end > OUT_BYTES - 3 and output[end] & 0xC0 == 0x80:
-        end -= 1  # this byte continues a letter of UTF-8, which is left out as a whole
+        end -= 1  # This is a UTF-8 continuation byte, so move the cut back to avoid splitting a character.
     return output[:end].decode(errors="surrogateescape"), True

@@ -28,14 +28,15 @@ WINDOWS_BYTES = 32_000
 
 @dataclass(frozen=True)
 class JobCommand:
-    """The command of a job, with ``{}`` in place of the items.
+    """The command that `holdfast each` runs for the items (input lines) of a job, with ``{}`` as their placeholder.
 
-    An argument that is exactly ``{}`` is replaced by up to ``batch`` items, each in an argument of its own. Inside a
-    longer argument, ``{}`` is replaced by one item, and ``batch`` has to be 1. No shell is involved, so spaces and
-    quotes in items are safe. If the command is a shell, and ``{}`` is a part of its code, see `protected`.
+    An argument that is exactly ``{}`` is replaced by up to ``batch`` items, each as a separate argument. Inside
+    a longer argument, ``{}`` is replaced by one item, and ``batch`` must be 1. No shell is involved, so spaces
+    and quotes in items are safe. If the command is itself a shell with ``{}`` in its script, `protected` keeps
+    items from being run as code.
 
-    With ``collect``, the output is kept instead of shown. With a batch it must have one line for each item, in order. A
-    command that runs longer than ``timeout_s`` is ended, and counts as failed.
+    With ``collect``, the output is stored instead of printed. A batch must then print one line for each item, in order.
+    A command that runs longer than ``timeout_s`` is terminated, and counts as failed.
     """
 
     argv: tuple[str, ...]
@@ -53,7 +54,8 @@ class JobCommand:
         inside = next((argument for argument in self.argv if "{}" in argument and argument != "{}"), None)
         if self.batch > 1 and inside is not None:
             raise Misuse(
-                f"{inside!r} can take one item only: leave --batch out, or write {{}} as an argument of its own"
+                f"the argument {inside!r} has other text around its {{}}, so it can take one item only, not a "
+                f"batch: leave --batch out, or write {{}} as an argument of its own"
             )
 
     @cached_property
@@ -61,26 +63,29 @@ class JobCommand:
         return protected(self.argv)
 
     def arguments(self, lines: Sequence[bytes]) -> list[bytes]:
-        """Return the command line that runs this command for some items.
+        """Return the argument list for running this command on the input items ``lines``, which
+        replace the placeholder ``{}``.
 
-        Raises `Misuse` if a shell would read an item as code.
+        Raises `Misuse` if the command would pass an item to a shell that would interpret it as code.
         """
         found: list[bytes] = []
         argv, only_plain = self._protected
         for number, argument in enumerate(argv):
             if number in only_plain and not all(map(PLAIN.fullmatch, lines)):
                 raise Misuse(
-                    "a shell would read this item as code: give it to the shell as an argument of its own, as in "
-                    "sh -c 'gzip \"$1\"' sh {}; through ssh, only items without special characters are safe"
+                    "a shell would read this item as code, because it contains special characters: give it "
+                    "to the shell as an argument of its own, as in sh -c 'gzip \"$1\"' sh {}; through ssh, "
+                    "only items without special characters are safe"
                 )
             found += lines if argument == "{}" else [os.fsencode(argument).replace(b"{}", lines[0])]
         return found
 
     @cached_property
     def room(self) -> int:
-        """How many bytes the items of one command may have, so that the system accepts its arguments.
+        """How many bytes of input items can be passed to one run of the command without exceeding the
+        system's limit on argument size.
 
-        Each item needs `ARGUMENT_BYTES` beside its text.
+        Each item takes up `ARGUMENT_BYTES` in addition to its text.
         """
         fixed = [os.fsencode(one) for one in self._protected[0] if one != "{}"]
         if os.name == "nt":
@@ -94,18 +99,22 @@ class JobCommand:
 
     @cached_property
     def inherited_files(self) -> tuple[int, ...]:
-        """The open files that a shell has passed to this process, as for ``diff <(ls) {}``."""
+        """The file descriptors that this process inherited from its shell, such as the pipe for
+        ``<(ls)`` in ``diff <(ls) {}``.
+        """
         return tuple(inherited_files())
 
     @property
     def digest(self) -> str:
-        """A short text that differs for different commands. It does not show passwords in their arguments."""
+        """A short hash of the command line, which tells commands apart without revealing
+        passwords in their arguments.
+        """
         return blake2b("\0".join(self.argv).encode(errors="surrogateescape"), digest_size=12).hexdigest()
 
     def check(self) -> None:
-        """Raise `CannotStart` if the command does not exist, or is not executable.
+        """Raise `CannotStart` if the job's command does not exist or is not executable.
 
-        A command whose name contains ``{}`` is not checked, since its name depends on the item.
+        A command whose name contains the placeholder ``{}`` is not checked, since its name depends on the input item.
         """
         name = self.argv[0]
         if "{}" not in name and shutil.which(name) is None:

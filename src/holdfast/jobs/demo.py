@@ -44,8 +44,9 @@ FREE_BATCHES = 3
 PATIENCE_S = 60.0
 """How long one step may take before the demo fails."""
 
-# $0 is the folder, and $1 the number N of the worker. The file gate.N holds the worker after a few batches. The file
-# slow.N makes each batch take a second.
+# This shell script wraps each batch of the demo. $0 is the demo's folder, and $1 is the worker's number N.
+# While the file gate.N exists, the worker pauses after its first few batches. While slow.N exists, each
+# batch takes an extra second.
 COMMAND = """
 home=$0 me=$1 n=0; shift
 echo >> "$home/runs.$me"
@@ -115,10 +116,10 @@ def digests(files: Sequence[bytes]) -> dict[str, str]:
 def audit(
     expected: dict[str, str], records: Sequence[dict[str, Any]], workers: dict[int, dict[str, Any]]
 ) -> list[tuple[str, str, bool]]:
-    """Check the records of the demo's job.
+    """Verify the results that the demo's job has recorded, for example that each file was hashed exactly once.
 
-    Return for each check what must be true, what was found, and whether the check has passed. ``expected`` has the
-    right digest of each file, and ``workers`` the summary of each worker by its number.
+    Return a tuple for each check: what must be true, what was found, and whether the check passed. ``expected`` has the
+    correct digest of each file, and ``workers`` has the summary of each worker by its number.
     """
     seen = Counter(str(record["item"]) for record in records)
     once = sum(1 for file in expected if seen[file] == 1)
@@ -140,7 +141,7 @@ def audit(
 
 
 class _Demo:
-    """One run of the demo: its workers, its folder, and its client."""
+    """One run of the batch job demo, with its worker processes, its working folder and its holdfast client."""
 
     def __init__(self, folder: Path, url: str, tell: Callable[[float, int, str], None]) -> None:
         self.folder = folder
@@ -174,7 +175,7 @@ class _Demo:
 
         self._until(f"{PAUSE_AT:.0%} of the files are recorded", lambda: self._reached(PAUSE_AT))
         self._pause(self.workers[PAUSED])
-        # The command can end now, but its paused worker cannot record the result.
+        # Deleting the gate file lets the worker's command finish, but the paused worker cannot record the result.
         (self.folder / f"gate.{PAUSED}").unlink()
         self.event(
             f"worker {PAUSED} is paused (SIGSTOP) before it records results, until its lease of {TTL_S:g} s is over"
@@ -234,8 +235,8 @@ class _Demo:
                 raise DemoFailed(f"worker {failed[0]} failed before {what}. Its output:\n{output}")
             if monotonic() > until:
                 raise DemoFailed(
-                    f"the demo gave up: it did not happen within {PATIENCE_S:g} s that {what}; "
-                    f"{self._count()} files are recorded"
+                    f"the demo gave up after waiting {PATIENCE_S:g} s until {what}; its workers have finished "
+                    f"{self._count()} files so far"
                 )
             time.sleep(0.05)
 
@@ -243,11 +244,11 @@ class _Demo:
     def _is_true(condition: Callable[[], bool]) -> bool:
         try:
             return condition()
-        except Unavailable:  # a paused worker may keep the embedded engine's file locked
+        except Unavailable:  # A worker that the demo has paused may be keeping the SQLite file locked.
             return False
 
     def _count(self) -> int:
-        """Return how many files the job has completed so far."""
+        """Return how many files the demo's workers have hashed so far."""
         state = self.records.state()
         return 0 if state is None else self.records.count(state).done
 
@@ -268,9 +269,9 @@ class _Demo:
         return self._count() >= share * self.report.files
 
     def _pause(self, worker: subprocess.Popen[bytes]) -> None:
-        """Pause a worker with SIGSTOP while it does not write.
+        """Pause a worker with SIGSTOP, at a moment when it is not writing to the SQLite database.
 
-        A worker that is paused inside a write would lock the embedded engine for all others.
+        A worker that is paused in the middle of a write would keep the database locked for all others.
         """
         for _ in range(100):
             worker.send_signal(signal.SIGSTOP)
@@ -280,7 +281,10 @@ class _Demo:
             except (Unavailable, AcquireTimeout):
                 worker.send_signal(signal.SIGCONT)
                 time.sleep(0.03)
-        raise DemoFailed("the worker could not be paused outside of a write: run the demo again")
+        raise DemoFailed(
+            "the demo could not pause a worker, because the worker was writing to the database at every attempt: "
+            "run the demo again"
+        )
 
     def _summary(self, number: int, worker: subprocess.Popen[bytes]) -> dict[str, Any]:
         """Return the summary that a worker printed, with its process id and exit code."""
@@ -289,8 +293,11 @@ class _Demo:
         return process | (json.loads(printed) if printed else {})
 
     def _spoil(self) -> None:
-        """Overwrite one record with a wrong digest, to show that the checks find it."""
-        # Only the owner of a partition can write its records, so this process joins the job first.
+        """Overwrite one of the demo's recorded results with a wrong digest, to show that the
+        demo's final checks detect it.
+        """
+        # Only a process that owns a partition of the job may write that partition's results, so join
+        # the job as a worker first.
         state = self.records.existing_state()
         with self.records.members(state).join() as share:
             self._until("this process owns all partitions", lambda: len(share.owned) == state.partitions)
@@ -301,7 +308,7 @@ class _Demo:
                     return
 
     def clean_up(self) -> None:
-        """Kill the workers that still run, and delete the job."""
+        """Kill the demo's worker processes that still run, delete the demo's job, and close the client."""
         for worker in self.workers.values():
             if worker.poll() is None:
                 worker.kill()

@@ -18,9 +18,11 @@ from .state import JobCounters, JobState
 def planned_commands(
     records: JobRecords, command: JobCommand, settings: JobSettings, given: JobInput
 ) -> Iterator[list[bytes]]:
-    """Yield the command lines that a member with this input would run if it were alone. Nothing is changed.
+    """Yield the command lines that ``holdfast each`` would run for the input ``given`` if no other process worked on
+    the job. This is a dry run, and changes nothing.
 
-    The input must be complete. Raises `Misuse` if an item cannot be run, or if the settings do not fit the job.
+    The input must have been read to its end. Raises `Misuse` if an item cannot be run, or if
+    ``settings`` conflict with the job.
     """
     for items in _planned_items(records, command, settings, given):
         waiting = deque(items)
@@ -35,7 +37,9 @@ def planned_commands(
 def _planned_items(
     records: JobRecords, command: JobCommand, settings: JobSettings, given: JobInput
 ) -> Iterator[Iterable[JobItem]]:
-    """Yield the items that are left, in parts whose items may share a batch."""
+    """Yield the input items that a job still has to process, in groups, for ``--dry-run``. One run of the job's command
+    may only be given items from the same group.
+    """
     state = records.state()
     job = None if state is None else records.count(state)
     if state is None or job is None or (settings.again and given and job.items and not job.unfinished):
@@ -53,7 +57,11 @@ def _planned_items(
 def _left(
     records: JobRecords, state: JobState, job: JobCounters, partition: int, retry_dead: bool, given: JobInput
 ) -> Iterator[JobItem]:
-    """Yield the items of a partition that are neither done nor dead letters, and those of the input that it lacks."""
+    """Yield the items of one partition that the job still has to run.
+
+    These are the stored items that have neither succeeded nor failed permanently, followed by the items of the input
+    ``given`` that are not stored yet. With ``retry_dead``, permanently failed items are included.
+    """
     known: list[bytes] = []
     counters = job.counters[partition]
     skips_dead = counters.dead(state.retrials) > 0 and not retry_dead

@@ -10,7 +10,9 @@ from .state import JobState
 
 
 class ItemAction(Enum):
-    """What to do with an item that may have failed in an earlier run."""
+    """The decision about an input item that may have failed in an earlier run of the batch job: run it, wait until all
+    input is known, or leave it out.
+    """
 
     RUN = 1
     WAIT = 2
@@ -18,10 +20,10 @@ class ItemAction(Enum):
 
 
 class EarlierFailures:
-    """Decides whether an item that failed in an earlier run is run again.
+    """The policy that decides whether an item that failed in an earlier run of a batch job is run again.
 
-    While members add items, nobody knows whether such an item is still in the input, so it waits. If it is not, because
-    a user has corrected the input, the item is left out.
+    While any process is still adding its input to the job, such an item is held back, because it is not yet known
+    whether the input still contains it. If the user has meanwhile removed the item from the input, it is skipped.
     """
 
     def __init__(self) -> None:
@@ -29,24 +31,39 @@ class EarlierFailures:
         self._unlisted: frozenset[str] | None = None
 
     def load(self, notes: JobNotes) -> None:
-        """Use the notes of a job that this member has just joined: they say which items have failed."""
+        """Keep ``notes``, a batch job's stored record of the items that failed in earlier runs. This is called when
+        this process joins the job.
+        """
         self._notes = notes
 
     @property
     def are_decided(self) -> bool:
-        """Whether `decide` was called after the last call of `wait`."""
+        """Whether it is settled which of the items that failed in an earlier run of the job will be run again. This is
+        True after `decide`, until `wait` is called.
+        """
         return self._unlisted is not None
 
     def wait(self) -> None:
-        """Let failed items wait, because a member adds items to the job."""
+        """Hold back the items that failed in an earlier run until `decide` is called, because a process is
+        still adding input to the job.
+        """
         self._unlisted = None
 
     def decide(self, notes: JobNotes, state: JobState) -> None:
-        """Decide about all failed items, because all inputs are complete."""
+        """Work out which items that failed in an earlier run of the job are no longer in its
+        input, and so are not run again.
+
+        Call this once all processes have finished adding their input. ``notes`` is the job's
+        stored record of failed items.
+        """
         self._unlisted = notes.left_out(state)
 
     def action(self, item: JobItem) -> ItemAction:
-        """Return what to do with an item."""
+        """Return what to do with a job's ``item``: run it now, wait, or leave it out.
+
+        An item that failed in an earlier run of the job waits until it is known whether the current input still
+        contains it. It is left out if not.
+        """
         if self._notes is None or not (item.failed or item.id in self._notes.failed):
             return ItemAction.RUN
         if self._unlisted is None:
@@ -54,5 +71,5 @@ class EarlierFailures:
         return ItemAction.LEAVE_OUT if item.id in self._unlisted else ItemAction.RUN
 
     def code(self, item: JobItem) -> int:
-        """Return the exit code with which an item has failed before."""
+        """Return the exit code with which ``item`` failed in an earlier run of the job, or 1 if that is unknown."""
         return 1 if self._notes is None else self._notes.failed.get(item.id, 1)

@@ -31,10 +31,11 @@ to a number, so they stop before they run anything of the block, and their error
 
 
 class JobItem(NamedTuple):
-    """One item of a job, which is a line of its input.
+    """One unit of work in a batch job: a line of the job's input.
 
-    ``occurrence`` counts equal lines, from 1. ``block`` is the number of the stored block that contains the item.
-    ``failed`` is True if the item is on the dead-letter list and is tried once more.
+    ``occurrence`` tells identical lines apart: it is 1 for the first, 2 for the second, and so on. Items are stored in
+    numbered blocks, and ``block`` is the one that contains this item. ``failed`` is True if the item is on the
+    dead-letter list and is being retried.
     """
 
     id: str
@@ -49,32 +50,41 @@ class JobItem(NamedTuple):
         return self.line.decode(errors="surrogateescape")
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the fields that identify this item in JSON output."""
+        """Return the item's input line and its occurrence number (which tells equal lines apart), for JSON output."""
         return {"item": self.text, "occurrence": self.occurrence}
 
 
 def identity(line: bytes, occurrence: int) -> bytes:
-    """Return the id of an item: a hash of the line and its number among equal lines.
-
-    The id has 16 bytes.
+    """Return the 16-byte id of a job's item: a hash of its input line and of ``occurrence``, which
+    numbers duplicates of that line.
     """
-    # The number of the occurrence ends at the first space, so two different items never have the same text.
+    # The first space separates the occurrence number from the line, so two different items never produce
+    # the same input for the hash.
     return blake2b(b"%d %s" % (occurrence, line), digest_size=16).digest()
 
 
 def item(line: bytes, occurrence: int, block: int = 0) -> JobItem:
-    """Create the item for a line of input. ``occurrence`` counts equal lines, from 1 for the first of them."""
+    """Create the `JobItem` (unit of work) for a line of a job's input. ``occurrence`` tells identical lines apart: it
+    is 1 for the first, 2 for the second, and so on.
+    """
     return JobItem(identity(line, occurrence).hex(), line, occurrence, block)
 
 
 def check_line(line: bytes, number: int) -> None:
-    """Raise `Misuse` if a line cannot be an item. ``number`` is the number of the line in the input, from 1."""
+    """Raise `Misuse` if an input line is too long to be an item of a batch job. ``number`` is its line number, starting
+    at 1, for the error message.
+    """
     if len(line) > LINE_BYTES:
-        raise Misuse(f"line {number} of the input has {len(line):,} bytes; an item has {LINE_BYTES:,} at most")
+        raise Misuse(
+            f"line {number} of the input is too long: it has {len(line):,} bytes, but an item of a job can have "
+            f"{LINE_BYTES:,} at most"
+        )
 
 
 def partition_of(id: bytes, partitions: int) -> int:
-    """Return the partition to which the item with this id belongs."""
+    """Return the number of the partition to which a job's item belongs, given the item's 128-bit ``id`` and
+    the number of ``partitions``.
+    """
     return int.from_bytes(id, "big") * partitions >> 128
 
 
@@ -91,7 +101,9 @@ class InputFingerprint(NamedTuple):
     digest: int = 0
 
     def plus(self, ids: Iterable[bytes]) -> InputFingerprint:
-        """Return the fingerprint of the set after items with these ids are added."""
+        """Return the fingerprint (item count and digest) that results from adding the items
+        with these ids to this one.
+        """
         items, digest = self
         for id in ids:
             items += 1
@@ -100,7 +112,9 @@ class InputFingerprint(NamedTuple):
 
 
 def take_batch(waiting: deque[JobItem], count: int, room: int) -> list[JobItem]:
-    """Remove and return the first items, at most ``count``, and several only if they fit into ``room`` bytes."""
+    """Remove and return the items for one command line from the front of ``waiting``: at most ``count`` items that fit
+    into ``room`` bytes. The first item is taken even if it does not fit.
+    """
     items: list[JobItem] = []
     while waiting and len(items) < count:
         room -= len(waiting[0].line) + ARGUMENT_BYTES
@@ -110,13 +124,14 @@ def take_batch(waiting: deque[JobItem], count: int, room: int) -> list[JobItem]:
     return items
 
 
-# -- blocks
+# The following functions deal with blocks, the groups in which a job's items are stored.
 
 
 def grouped(things: Iterable[T], size: Callable[[T], int], most: int = BLOCK_ITEMS) -> Iterator[list[T]]:
-    """Divide things into lists, in order. Each list has at most ``most`` things, and about `BLOCK_BYTES` in all.
+    """Split ``things`` into batches, keeping their order, and yield each batch as a list.
 
-    ``size`` returns the size of one thing in bytes.
+    A batch has at most ``most`` elements, and at most `BLOCK_BYTES` bytes unless a single element is larger. ``size``
+    returns the size of an element in bytes.
     """
     group: list[T] = []
     total = 0
@@ -131,14 +146,15 @@ def grouped(things: Iterable[T], size: Callable[[T], int], most: int = BLOCK_ITE
 
 
 def blocks(items: Iterable[JobItem]) -> Iterator[list[JobItem]]:
-    """Divide items into blocks that are small enough to be published in one request."""
+    """Split a job's items into blocks, each small enough to be stored on the engine in one request."""
     return grouped(items, lambda one: len(one.line))
 
 
 def pack(items: Sequence[JobItem]) -> bytes:
-    """Encode items for storage, one on each line. Each line begins with the item's ``occurrence``.
+    """Encode a job's items for storage, one on each line. Each line begins with the item's ``occurrence``, the number
+    that tells identical input lines apart.
 
-    If an item has a newline, NUL bytes separate the items instead.
+    If any item contains a newline, the items are separated by NUL bytes instead.
     """
     packed = [b"%d %s" % (one.occurrence, one.line) for one in items]
     if any(b"\n" in one.line for one in items):

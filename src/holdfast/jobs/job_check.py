@@ -19,7 +19,10 @@ from .waiting import wait_for_others
 
 
 class JobCheck:
-    """Checks whether a job has work for a member, and waits for work if the settings say so."""
+    """A check that runs before this process joins a batch job, to find out whether there are items to run.
+
+    Depending on the job's settings, it also waits for other processes to add items.
+    """
 
     def __init__(
         self,
@@ -41,10 +44,13 @@ class JobCheck:
         self._wake = wake
         self._is_interrupted = is_interrupted
         self._tell = tell
-        self._seen: JobState | None = None  # the state of the job when there was nothing to do
+        # This is the job's shared state as it was last read while checking for items to run.
+        self._seen: JobState | None = None
 
     def has_work(self) -> bool:
-        """Return whether there is anything to run. If there is not, the summary says why."""
+        """Return whether the batch job has items left to run. If not, the reason is recorded in the
+        job's summary for the user.
+        """
         if self._is_interrupted():
             return False
         is_idle = self._is_idle()
@@ -56,7 +62,9 @@ class JobCheck:
         return not is_idle
 
     def _is_idle(self) -> bool:
-        """Return whether the job is finished or has no items, and this member has no new items for it."""
+        """Return whether this process has nothing to do: the batch job is finished or empty, and this
+        process's input adds no new items.
+        """
         state = self._seen = self._records.state()
         if state is None:
             self._summary.status = "nothing to do"
@@ -76,13 +84,17 @@ class JobCheck:
         return True
 
     def _has_items_back(self) -> bool:
-        """Return whether the input again has items that were left out of the job when the input did not have them."""
+        """Return whether this process's input brings back any items that the batch job has skipped. An item is skipped
+        if it was missing from the input of an earlier run.
+        """
         return self._given.is_complete and any(
             record["attempts"] == 0 and self._given.has(one.id) for one, record in dead_items(self._records)
         )
 
     def _wait(self) -> bool:
-        """Wait for another member that brings items. Return False if none comes in time."""
+        """Wait for another process to add items to the job. Return whether there are items to run, or
+        False if none arrive in time.
+        """
         until = monotonic() + self._settings.wait_s
         if self._settings.wait_s > 0:
             self._tell(f"waiting for a process that brings items for job {self._records.job!r} (--wait limits this)")
@@ -90,11 +102,13 @@ class JobCheck:
             if not self._is_idle():
                 return True
             if self._summary.status != "nothing to do":
-                break  # others have brought items, and have run them already
+                break  # Other processes have added items to the job, but have already run them.
         return False
 
     def report_finished(self, state: JobState, counters: JobCounters) -> None:
-        """Complete the summary of a job that was finished before, and say why nothing was run."""
+        """Fill in the summary shown to the user for a job that had already finished, with an
+        explanation of why nothing was run.
+        """
         summary = self._summary
         summary.status = "finished before" if counters.items else "nothing to do"
         summarize(summary, self._records, state, counters, self._given.has if self._given else None)

@@ -25,12 +25,12 @@ CREATE TABLE fresh (id BLOB PRIMARY KEY) WITHOUT ROWID
 
 
 class JobInput:
-    """The items that one member gives to a job, stored in a temporary file.
+    """The work items that one process contributes to a shared batch job, buffered in a temporary file.
 
     ``lines`` are the items, without their line ends; empty ones are ignored. If ``is_complete`` is False, another
     thread may `add` more items until it calls `finish`. The file is deleted with this object, or when the process ends.
-    The environment variables SQLITE_TMPDIR and TMPDIR name its folder. Raises `Misuse` if a line cannot be an item, and
-    `HoldfastError` if the file cannot be written.
+    The environment variables SQLITE_TMPDIR and TMPDIR choose its folder. Raises `Misuse` if a line is not a valid item,
+    and `HoldfastError` if the file cannot be written.
     """
 
     def __init__(self, lines: Iterable[bytes] = (), *, is_complete: bool = True) -> None:
@@ -43,17 +43,21 @@ class JobInput:
         self._fingerprints: list[InputFingerprint] = []
         self._lines = 0  # how many lines were read, empty ones included
         self._items = 0
-        self._tracks = False  # whether the table "fresh" has the items that are not published yet
+        # Whether the temporary table "fresh", which lists the items not yet sent to the
+        # engine, is being kept up to date.
+        self._tracks = False
         self._complete = False
         self._error: BaseException | None = None
         self.add(lines)
         if is_complete:
             self.finish()
 
-    # -- items arrive
+    # The following methods are used while the input is still being read.
 
     def add(self, lines: Iterable[bytes]) -> None:
-        """Add lines as items. Raises `Misuse` or `HoldfastError`."""
+        """Add each non-empty input line as an item of the job. Raises `Misuse` if a line is too long, and
+        `HoldfastError` if the temporary file cannot be written.
+        """
         add = "INSERT OR IGNORE INTO item VALUES (?, ?, ?, ?)"
         repeat = "INSERT INTO repeated VALUES (?, 2) ON CONFLICT (line) DO UPDATE SET times = times + 1"
         with self._writing() as execute:
@@ -73,7 +77,9 @@ class JobInput:
                     execute("INSERT INTO fresh SELECT ?1 WHERE NOT EXISTS (SELECT 1 FROM known WHERE id = ?1)", (id,))
 
     def finish(self, error: BaseException | None = None) -> None:
-        """Declare that no more items will come. With ``error``, the input could not be read to its end."""
+        """Mark the job's input as complete. ``error`` is the exception that kept it from
+        being read to the end, if any.
+        """
         with self._changed:
             self._complete, self._error = True, error
             self._changed.notify_all()
@@ -91,33 +97,35 @@ class JobInput:
                     self._changed.notify_all()
         except sqlite3.Error as error:
             raise HoldfastError(
-                f"the input cannot be written to a temporary file: {error}; TMPDIR can name another folder"
+                f"the input cannot be written to a temporary file: {error}; set TMPDIR to use another folder"
             ) from error
 
-    # -- how far it is
+    # The following methods report how much of the input has arrived.
 
     def __bool__(self) -> bool:
-        """Return whether there are any items yet."""
+        """Return whether at least one item has been read from the job's input so far."""
         return self._items > 0
 
     def __len__(self) -> int:
-        """Return how many items have arrived."""
+        """Return how many items have been read from the job's input so far."""
         return self._items
 
     @property
     def is_complete(self) -> bool:
-        """Whether all items have arrived. Raises the error that ended the reading."""
+        """Whether the job's input has been read to its end. If reading it failed, that error is raised."""
         with self._changed:
             if self._error is not None:
                 raise self._error
             return self._complete
 
     def wait_for_items(self, timeout_s: float) -> bool:
-        """Wait until the first item has arrived, or the input has ended. Return False after ``timeout_s`` seconds."""
+        """Wait until the first item has been read from the job's input, or the input has ended. Return False if
+        ``timeout_s`` seconds pass first.
+        """
         return self._wait(lambda: self._items > 0 or self.is_complete, timeout_s)
 
     def wait_until_complete(self, timeout_s: float) -> bool:
-        """Wait until all items have arrived. Return False after ``timeout_s`` seconds."""
+        """Wait until the job's input has been read to its end. Return False if ``timeout_s`` seconds pass first."""
         return self._wait(lambda: self.is_complete, timeout_s)
 
     def _wait(self, condition: Callable[[], bool], timeout_s: float) -> bool:
@@ -131,21 +139,24 @@ class JobInput:
             return True
 
     def has(self, id: str) -> bool:
-        """Return whether an item with this id has arrived."""
+        """Return whether the input read so far contains an item with this id."""
         return self.position(id) is not None
 
     def position(self, id: str) -> int | None:
-        """Return how many items arrived before the item with this id; None if there is no such item."""
+        """Return the position of the item ``id`` in this process's input to a batch job, counted from 0. Return
+        None if there is no such item.
+        """
         with self._changed:
             row = self._db.execute("SELECT position FROM item WHERE id = ?", (bytes.fromhex(id),)).fetchone()
         return None if row is None else row[0]
 
-    # -- all items at once, when the input is complete
+    # The following methods work on all items at once, and are for use after the whole input has been read.
 
     def fingerprints(self, partitions: int) -> list[InputFingerprint]:
-        """Return a fingerprint of the items in each partition.
+        """Return one fingerprint for each partition, when this input's items are divided into
+        ``partitions`` partitions.
 
-        A fingerprint consists of the number of the items, and a digest of their ids.
+        A fingerprint consists of the number of items in the partition, and a digest of their ids.
         """
         if len(self._fingerprints) != partitions:
             self._fingerprints = [
@@ -158,7 +169,9 @@ class JobInput:
         return (row[0] for row in rows)
 
     def items_except(self, known: Iterable[bytes], partition: int, partitions: int) -> Iterator[JobItem]:
-        """Return the items of a partition, without those whose ids are in ``known``."""
+        """Return the input items that fall into ``partition``, one of the job's ``partitions`` parts, except those
+        whose ids are in ``known``.
+        """
         ids = [(id,) for id in known]
         with self._writing():
             self._db.execute("DELETE FROM known")
@@ -170,7 +183,7 @@ class JobInput:
         return _as_items(rows)
 
     def in_order(self) -> Iterator[JobItem]:
-        """Return all items in the order of the input."""
+        """Return all items that this process was given for the job, in the order of its input."""
         rows = self._rows("SELECT id, line, occurrence FROM item ORDER BY position", ())
         return _as_items(rows)
 
@@ -184,10 +197,15 @@ class JobInput:
                 return
             yield from rows
 
-    # -- part by part, while more items arrive
+    # The following methods support uploading the items to the shared job incrementally, while more
+    # input is still being read.
 
     def unpublished(self, partitions: int) -> list[int]:
-        """Return the partitions with items that are not published yet, as far as `mark_published` was told."""
+        """Return the numbers of the job's partitions that still have input items to upload to the server.
+
+        ``partitions`` is the total number of partitions. An item counts as uploaded once
+        `mark_published` has been called for it.
+        """
         with self._writing() as execute:
             if not self._tracks:
                 self._tracks = True
@@ -198,7 +216,11 @@ class JobInput:
             return [one for one in range(partitions) if execute(query, id_range(one, partitions)).fetchone()]
 
     def next_block(self, partition: int, partitions: int) -> list[JobItem]:
-        """Return the next items of a partition that are not published yet, as many as one block may have."""
+        """Return the next block of a batch job's input items that belong to ``partition`` and have not been
+        uploaded to the server yet.
+
+        ``partitions`` is the total number of partitions. The list is empty if no such items are left.
+        """
         with self._changed:
             rows = self._db.execute(
                 "SELECT id, line, occurrence FROM fresh JOIN item USING (id) WHERE id BETWEEN ? AND ?",
@@ -209,7 +231,7 @@ class JobInput:
         return []
 
     def mark_published(self, items: Sequence[JobItem]) -> None:
-        """Leave out items from now on, because they are published. Other members may have published them."""
+        """Record that this process or another has stored these items on the engine, so that `next_block` skips them."""
         ids = [(bytes.fromhex(one.id),) for one in items]
         with self._writing():
             self._db.executemany("INSERT OR IGNORE INTO known VALUES (?)", ids)
@@ -225,5 +247,7 @@ class JobInput:
 
 
 def _as_items(rows: Iterable[tuple[Any, ...]]) -> Iterator[JobItem]:
-    """Convert rows with an id, a line and its occurrence to items."""
+    """Convert ``(id, input line, occurrence)`` rows to `JobItem` objects. The occurrence number
+    tells identical lines apart.
+    """
     return (JobItem(id.hex(), line, occurrence) for id, line, occurrence in rows)

@@ -42,10 +42,11 @@ REVOKE_TIMEOUT_S = 1e8
 
 
 class JobMember:
-    """A member of a job. It runs the job's command for its share of the items, until the whole job is finished.
+    """One of the processes that share a batch job. It runs the job's command for its share of the items, until
+    the whole job is finished.
 
-    ``tell`` is called with a line of text about failures and outages, and ``show`` with the progress of the job.
-    Without a ``printer``, the command prints to this process's own output.
+    The callback ``tell`` receives a line of text about each failure or outage, and the callback ``show`` receives the
+    job's progress. If no ``printer`` is given, the command writes directly to this process's output.
     """
 
     def __init__(
@@ -70,8 +71,9 @@ class JobMember:
         self._signal = 0
         self._error: BaseException | None = None
         self._printer = printer
-        self._counters: JobCounters | None = None  # the job's progress at the last look
-        # The last progress that was read while no member added items. Partitions that were finished then stay finished.
+        self._counters: JobCounters | None = None  # This is the job's progress as it was last read from the engine.
+        # The job's progress as last read while no process was adding items. Partitions that were finished at that point
+        # stay finished, and need not be read again.
         self._known: JobCounters | None = None
         self._summary = JobSummary(records.job, "finished", member=owner)
         self._partitions = OwnedPartitions(records, owner)
@@ -117,13 +119,16 @@ class JobMember:
     def _is_interrupted(self) -> bool:
         return self._signal != 0
 
-    # -- while it takes part
+    # The following methods run while this process is working on the batch job together with other processes.
 
     def _take_part(self) -> None:
-        """Join the job, run its threads until this member has nothing to do, and leave the job."""
+        """Join the batch job, run the threads that upload input and execute commands until this process has nothing
+        left to do, and then leave the job.
+        """
         with contextlib.ExitStack() as stack:
             if self._given:
-                # Other members must not think that the job is finished before this member's input is stored.
+                # Announce that this process has items to add, so that the job's other processes do not consider the job
+                # finished before those items are stored.
                 stack.enter_context(self._publisher.announced())
             self._partitions.state, share = self._records.enter(
                 self._settings.partitions,
@@ -143,7 +148,8 @@ class JobMember:
         try:
             before = self._count(None)
             self._summary.done_before = before.done
-            self._publisher.had_dead = any(one.failed for one in before.counters)  # also if they are tried again now
+            # True if any item failed in an earlier run, even if it is about to be retried.
+            self._publisher.had_dead = any(one.failed for one in before.counters)
             notes = self._records.notes(self._partitions.state)
             self._runner.earlier.load(notes)
             if before.done and notes.is_of_another(self._command.digest):
@@ -155,7 +161,8 @@ class JobMember:
                 codes, state = self._runner.stopped_by, self._partitions.state
                 if codes:
                     self._records.change_notes(state, lambda notes: notes.with_failures(codes))
-                # The job is stopped now, because other members need not wait for commands that still run here.
+                # Mark the job as stopped on the engine right away, so that the other processes need not wait for the
+                # commands that are still running here.
                 self._records.stop(self._partitions.state.session, self._summary.why)
         finally:
             self._leave(threads, share)
@@ -164,23 +171,26 @@ class JobMember:
         state = self._partitions.state
         counters = self._records.count(state)
         if self._summary.status == "finished" and self._runner.is_unused and counters == before:
-            # The input was read while this member took part, and had nothing new.
+            # The job was already finished when this process joined it. That is known only now, because the process read
+            # its input after joining, and found no new items in it.
             self._check.report_finished(state, counters)
         else:
             summarize(self._summary, self._records, state, counters)
 
     def _join(self, state: JobState) -> Share:
-        """Become a member that gets a share of the job's partitions."""
+        """Join the group of processes that work on the job, and return this process's share of the job's partitions."""
         hand_over = self._partitions.hand_over
         return self._records.members(state).join(b"", self._assigned, hand_over, revoke_timeout_s=REVOKE_TIMEOUT_S)
 
     def _assigned(self, partition: int, lease: Lease) -> None:
-        """Add a partition that this member owns from now on."""
+        """Start working on a partition of the job's items that has just been assigned to this process."""
         has_work = self._counters is not None and self._counters.is_unfinished(partition)
         self._partitions.add(partition, lease, has_work)
 
     def _guard(self, body: Callable[..., None], *args: Any) -> None:
-        """Run the work of a thread. An error stops this member, and `run` then raises the error."""
+        """Call ``body(*args)`` as the main function of a thread. If it raises an exception, stop this process's work on
+        the job, and save the exception for `run` to raise.
+        """
         try:
             body(*args)
         except BaseException as error:
@@ -192,10 +202,10 @@ class JobMember:
         self._publisher.run(announced)
         self._wake.put(None)
 
-    # -- looking at the whole job
+    # The following methods monitor the progress of the whole job, across all processes that work on it.
 
     def _follow(self) -> None:
-        """Check the state of the job regularly, until this member has nothing more to do."""
+        """Poll the shared state of the batch job until this process has nothing more to do for it."""
         delay_s = LOOK_MIN_S
         seen: JobCounters | None = None
         answered = began = monotonic()
@@ -217,15 +227,20 @@ class JobMember:
             began = monotonic()
 
     def _look(self) -> JobCounters | None:
-        """Read the state and the progress of the job. Return None if this member has nothing more to do."""
+        """Read the shared state of the batch job once, and return its progress counters. Return None if the job has
+        finished, or was stopped or restarted.
+        """
         state, before = self._records.state(), self._partitions.state
         if state is None:
-            raise HoldfastError(f"the engine has lost job {self._records.job!r}: run it again with its input")
+            raise HoldfastError(
+                f"the engine has lost job {self._records.job!r}: its stored state is gone, so run the job again "
+                "with its input"
+            )
         if state.generation != before.generation:
             if not self._publisher.is_done:
                 raise HoldfastError(
-                    f"job {self._records.job!r} was started again by another run before the input of this one was "
-                    "published: run this command again"
+                    f"job {self._records.job!r} was started again by another run before this process had "
+                    "finished submitting its input: run this command again"
                 )
             return None
         if state.session == before.session and state.stop:
@@ -240,7 +255,8 @@ class JobMember:
         counters = self._count(known)
         is_over = is_done_here and not publishing and not counters.unfinished
         if is_over and known is not None:
-            # The engine may have restarted with old data, so all partitions are read again.
+            # Before the job is declared finished, read the counters of all partitions afresh, because the engine may
+            # have restarted with older data than was cached here.
             counters = self._count(None)
             is_over = not counters.unfinished
         self._known = None if publishing else counters
@@ -250,7 +266,11 @@ class JobMember:
         return None if is_over else counters
 
     def _judge_failures(self, publishing: bool) -> None:
-        """Let items that failed before wait while members add items, and decide about these items afterwards."""
+        """Decide which items that failed in an earlier run of the batch job should be run again.
+
+        That depends on the new input, so the decision is postponed while any process is still adding items.
+        ``publishing`` says whether another process is doing so.
+        """
         earlier = self._runner.earlier
         if publishing or not self._publisher.is_done:
             earlier.wait()
@@ -258,15 +278,18 @@ class JobMember:
             earlier.decide(self._records.notes(self._partitions.state), self._partitions.state)
 
     def _count(self, known: JobCounters | None) -> JobCounters:
-        """Read the progress of the job, and reload partitions that have changed.
+        """Read and return the job's progress counters, and reload those of this process's
+        partitions that are out of date.
 
-        A partition has changed if it has new items, or if the engine has lost some of its records.
+        A partition is out of date if items were added to it, or if the server has lost some of its records. ``known``
+        is the result of the previous call, if any.
         """
         done_here = {part: part.done for part in list(self._partitions.owned.values())}
         self._counters = counters = self._records.count(self._partitions.state, known)
         for part, done in done_here.items():
             if counters.counters[part.partition].done < done:
-                # The engine has lost outcomes of this member, so it has restarted with old data.
+                # The engine counts fewer completed items than this process has recorded, so it must
+                # have restarted with old data.
                 self._partitions.discard(part)
         for partition in counters.unfinished:
             owned = self._partitions.owned.get(partition)
@@ -274,13 +297,15 @@ class JobMember:
                 self._partitions.reload(partition)
         return counters
 
-    # -- the end
+    # The following methods run when this process leaves the job.
 
     def _leave(self, threads: Sequence[threading.Thread], share: Share) -> None:
-        """Release all partitions after the running commands have ended. A signal ends the commands at once."""
+        """Wait for the worker threads to finish their commands, then give up this process's partitions of the job. If
+        the process receives a signal such as SIGINT, the commands are stopped at once.
+        """
         self._partitions.stop()
         if self._error is not None or self._summary.status == "finished":
-            # If the job is finished, another member has completed the items that still run here.
+            # If the job is finished, any item that is still running here has already been completed by another process.
             self._partitions.stop_commands()
         stopped = False
         for thread in threads:

@@ -16,7 +16,11 @@ MOST_IDS = 2000
 
 
 class JobNotes(NamedTuple):
-    """The notes about one generation of a job."""
+    """Extra data stored beside a batch job's state: the command with which the job began, and
+    the items that have failed.
+
+    The data applies to one generation of the job. A new generation begins when a finished job is run again.
+    """
 
     generation: int
     command: str = ""
@@ -30,7 +34,10 @@ class JobNotes(NamedTuple):
 
     @staticmethod
     def load(data: bytes | None, state: JobState) -> JobNotes:
-        """Decode the stored notes. Notes about an earlier generation do not count."""
+        """Decode the stored `JobNotes` of a batch job, which record a digest of its command and its failed items.
+
+        Return an empty `JobNotes` if ``data`` is empty, or was written before the job was last restarted from scratch.
+        """
         if data:
             fields = json.loads(data)
             if fields["generation"] == state.generation:
@@ -45,26 +52,34 @@ class JobNotes(NamedTuple):
         return JobNotes(state.generation)
 
     def dump(self) -> bytes:
-        """Encode the notes as JSON for storage."""
+        """Encode this record of a job's command and failed items as JSON for storage."""
         return json.dumps(self._asdict()).encode()
 
     def is_of_another(self, command: str) -> bool:
-        """Return whether the job is known to have begun with another command than the one with this digest."""
+        """Return whether the job is known to have been started with a different command than the caller's. ``command``
+        is the digest of the caller's command.
+        """
         return self.command not in ("", command)
 
     def left_out(self, state: JobState) -> frozenset[str]:
-        """Return the ids of failed items that are in no input of the present session, and are therefore not run."""
+        """Return the ids of a batch job's items that failed in an earlier run, and that are not retried because they
+        are not in the input of the current run.
+        """
         return frozenset(self.unlisted or ()) if self.session == state.session else frozenset()
 
     def with_failures(self, codes: Mapping[str, int]) -> JobNotes:
-        """Return the notes after items with these exit codes have stopped the job."""
+        """Return a copy of these job notes that also records the failed items that have stopped the job. ``codes`` maps
+        their ids to their exit codes.
+        """
         return self._replace(failed=dict(list({**self.failed, **codes}.items())[-MOST_IDS:]))
 
     def compared(self, session: int, dead: Iterable[str], is_wanted: Callable[[str], bool]) -> JobNotes:
-        """Return the notes after a member has compared the failed items with its whole input.
+        """Compare a job's previously failed items with this process's input, and return an updated copy of this record.
+        Its ``unlisted`` has the ids of the failed items that are no longer in any process's input.
 
-        ``dead`` are the ids on the dead-letter list, and ``is_wanted`` returns whether this member wants an item. What
-        another member of the session wants stays in the job.
+        ``dead`` has the ids on the dead-letter list. ``is_wanted(id)`` returns whether this process still wants
+        that item. ``session`` identifies the current run of the job; an item that another process wants in the
+        same run stays in the job.
         """
         if self.session == session and self.unlisted is not None:
             candidates = self.unlisted

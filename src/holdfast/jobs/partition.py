@@ -30,10 +30,10 @@ WAITING = 1000
 
 
 class OwnedPartition:
-    """One part of a job's items, while this member owns that part.
+    """The state of one partition of a batch job's items, while this process owns that partition.
 
-    The attributes, and the methods that send no requests, need the lock of `OwnedPartitions`. The methods `load`,
-    `record`, `fail` and `hand_over` send requests to the engine, and have a lock of their own.
+    Hold the lock of `OwnedPartitions` to use the attributes, or the methods that send no requests. The methods `load`,
+    `record`, `fail` and `hand_over` send requests to the engine, and use their own lock.
     """
 
     def __init__(self, records: JobRecords, partition: int, lease: Lease, owner: str) -> None:
@@ -42,19 +42,21 @@ class OwnedPartition:
         self.active = 0  # how many threads run or load items of this partition
         self.loading = False
         self.closing = False  # whether the partition is lost or handed over, so that no more items may start
-        self.load_at = 0.0  # when to look for more items on the engine; infinity if there are none
-        self.blocks = 0  # how many blocks of items the engine had at the last look
-        self.inherited = False  # whether the last owner died before it could hand the partition over
+        self.load_at = 0.0  # when to check the server for more items of this partition; infinity if none are left
+        # How many blocks (stored groups of items) this partition had when it was last read from the engine.
+        self.blocks = 0
+        # This is True if the partition's previous owner died before it could hand the partition over.
+        self.inherited = False
         self._fresh: deque[JobItem] = deque()
-        self._retries: list[tuple[float, int, JobItem]] = []  # when to retry, the number of tries, the item
+        self._retries: list[tuple[float, int, JobItem]] = []  # (time of the retry, tries so far, item)
         self._records = records
         self._owner = owner
         self._lock = threading.Lock()
         self._cell: Cell | None = None
         self._opened: OpenCell | None = None
         self._counters = PartitionCounters()
-        self._loaded = 0  # the number of the last block of items that was loaded
-        self._left: dict[int, set[str]] = {}  # by block: the ids of loaded items without an outcome
+        self._loaded = 0  # items are stored in numbered blocks; this is the number of the last block loaded
+        self._left: dict[int, set[str]] = {}  # block number -> ids of its loaded items that have no recorded result yet
 
     @property
     def lost(self) -> bool:
@@ -63,39 +65,49 @@ class OwnedPartition:
 
     @property
     def done(self) -> int:
-        """How many items of the partition are completed; 0 before the first call of `load`."""
+        """The number of completed items in this partition of the job. It is 0 until `load` has first read the
+        partition from the engine.
+        """
         return self._counters.done
 
     @property
     def is_open(self) -> bool:
-        """Whether outcomes of items can be recorded. The first call of `load` makes this possible."""
+        """Whether the stored results of this partition are open for writing, so that outcomes of items can be recorded.
+        The first call of `load` opens them.
+        """
         return self._opened is not None
 
-    # -- the items to run next
+    # The following methods decide which items of the partition run next.
 
     @property
     def idle(self) -> bool:
-        """Whether no item of this partition is running, and none is known to be left."""
+        """Whether this partition of the job has no work at the moment: none of its items is running, and
+        none is known to be waiting.
+        """
         return not (self._fresh or self._retries or self.active) and self.load_at == NEVER_S
 
     def due_at(self, count: int) -> float:
-        """Return when this partition next has work, by the clock `time.monotonic`.
+        """Return the `time.monotonic` time at which this partition next needs to load more items or retry a failed one.
 
-        Work means to load more items, or to retry a failed item. Nothing is loaded while at least ``count`` items are
-        in memory.
+        No items are loaded while at least ``count`` of them are in memory.
         """
         load_at = self.load_at if self.needs_block(count) else NEVER_S
         return min(load_at, self._retries[0][0] if self._retries else NEVER_S)
 
     def needs_block(self, count: int) -> bool:
-        """Return whether to load more items, because fewer than ``count`` are in memory."""
+        """Return whether to load another block of this partition's items from the engine.
+
+        That is the case if fewer than ``count`` are in memory, no load is in progress, and not
+        too many items await a retry.
+        """
         return not self.loading and len(self._fresh) < count and len(self._retries) < WAITING
 
     def take(self, count: int, room: int, now: float) -> tuple[list[JobItem], int]:
-        """Return up to ``count`` items to run, and how often these items were tried before.
+        """Take up to ``count`` items to pass to one run of the job's command. Return them, and how
+        often they were tried before.
 
-        Several items are returned only if they fit into ``room`` bytes, see `JobCommand.room`. An item that failed
-        before is returned alone, so that it cannot make other items fail.
+        Several items are returned only if they fit into ``room`` bytes of the command line (see `JobCommand.room`). An
+        item that failed before is returned alone, so that it cannot make other items fail.
         """
         if self._retries and self._retries[0][0] <= now:
             _, tries, item = heapq.heappop(self._retries)
@@ -105,26 +117,33 @@ class OwnedPartition:
         return take_batch(self._fresh, count, room), 0
 
     def add(self, items: Sequence[JobItem]) -> None:
-        """Add loaded items to the items that wait to be run."""
+        """Append ``items``, which were just loaded from the engine, to this partition's queue of
+        job items waiting to be run.
+        """
         self._fresh.extend(items)
         if self._loaded < self.blocks:
             self.load_at = 0.0
 
     def retry(self, item: JobItem, tries: int, at: float) -> None:
-        """Run a failed item again at the time ``at``. ``tries`` is how often the item was tried."""
+        """Schedule a failed item of the job to be run again at the time ``at``. ``tries`` is the
+        number of attempts so far.
+        """
         heapq.heappush(self._retries, (at, tries, item))
 
     def is_behind(self, published: PublishedInput, state: JobState) -> bool:
-        """Return whether this partition has new items to load, or failed items to try again."""
+        """Return whether this process's view of a job's partition is out of date: new items have been added to the
+        partition, or a retry of its failed items has been requested.
+        """
         return self.blocks != published.blocks or self._counters.retrial != state.retrials
 
-    # -- requests to the engine
+    # The following methods send requests to the engine.
 
     def load(self, state: JobState) -> list[JobItem]:
-        """Load the next block of items, and return those items that still have to be run.
+        """Fetch the next block of this partition's work items from the server, and return those
+        that still have to be run.
 
-        After the first call, earlier owners of the partition can no longer record outcomes. Raises `StaleToken`,
-        `LeaseLost` or `Unavailable`.
+        The first call also fences off earlier owners of the partition, so that they can no longer record results.
+        Raises `StaleToken`, `LeaseLost` or `Unavailable`.
         """
         with self._lock:
             if self._opened is None:
@@ -137,7 +156,8 @@ class OwnedPartition:
                 self.inherited = self._counters.owner not in ("", self._owner)
             if self._counters.retrial != state.retrials:
                 if self._counters.failed:
-                    # Any block may have items that failed for good, so all blocks are loaded again.
+                    # Permanently failed items are to be retried, and any stored block of items may contain
+                    # some, so load all blocks again.
                     self._loaded = 0
                 self._counters = self._counters._replace(failed=0, retrial=state.retrials)
             published, items = read_block(self._records, state, self.partition, self._loaded + 1)
@@ -151,9 +171,9 @@ class OwnedPartition:
             return items
 
     def _without_outcome(self, items: Sequence[JobItem]) -> list[JobItem]:
-        """Return the items of the last loaded block that still have to be run.
+        """Return those of ``items``, the most recently loaded block of a job's input, that still have to be run.
 
-        These are not completed, not dead letters, and not in memory yet.
+        Items are left out if they are completed, on the dead-letter list, or already loaded into memory.
         """
         assert self._opened is not None
         mark = f"#{self._loaded}"
@@ -167,10 +187,11 @@ class OwnedPartition:
         return [one._replace(failed="!" + one.id in failures) for one in left if one.id not in dead]
 
     def record(self, done: Sequence[JobItem], outcome: CommandOutcome, tries: int) -> Iterator[int]:
-        """Record that items are completed. After each request, yield how many items it has recorded.
+        """Record on the server that the job's items in ``done`` have succeeded.
 
-        The records have the outputs of the items, if there are any. A completion that is recorded already is not
-        replaced. Raises `StaleToken` or `LeaseLost`.
+        The records are written in batches, and the size of each batch is yielded once it is written. Each record
+        includes the item's output from ``outcome``, if any, and the number of ``tries``. If an item is already recorded
+        as done, that record is kept. Raises `StaleToken` or `LeaseLost` if this process has lost the partition.
         """
         changes: list[Change] = []
         for number, one in enumerate(done):
@@ -191,7 +212,10 @@ class OwnedPartition:
             yield len(group)
 
     def fail(self, item: JobItem, outcome: CommandOutcome, tries: int) -> None:
-        """Put an item on the dead-letter list. Raises `StaleToken` or `LeaseLost`."""
+        """Record that an item of a batch job has failed permanently, by putting it on the job's dead-letter list.
+
+        Raises `StaleToken` or `LeaseLost` if this process no longer owns the item's partition.
+        """
         with self._lock:
             record = {"code": outcome.code, "attempts": tries, "member": self._owner, "retrial": self._counters.retrial}
             if outcome.note:
@@ -200,7 +224,10 @@ class OwnedPartition:
             self._settle([item], self._counters._replace(failed=self._counters.failed + 1), changes)
 
     def _settle(self, items: Sequence[JobItem], counters: PartitionCounters, changes: Sequence[Change]) -> None:
-        """Store the outcomes of items, and the new counters. After an error, this object must not be used any more."""
+        """Mark ``items`` as finished, by writing their results and the partition's progress counters to the server.
+
+        ``changes`` holds the results. If this method raises an error, the object must not be used again.
+        """
         for one in items:
             left = self._left[one.block]
             left.discard(one.id)
@@ -211,11 +238,13 @@ class OwnedPartition:
         begun = max(counters.begun_blocks, self._loaded)
         counters = counters._replace(owner=owner, finished_blocks=finished, begun_blocks=begun)
         self._put(counters.dump(), changes)
-        # The counters are replaced after the write, so that `done` never exceeds what the engine has recorded.
+        # Update the in-memory counters only after the write, so that they never show more completed items
+        # than the engine has stored.
         self._counters = counters
 
     def hand_over(self) -> None:
-        """Record that this member gives up the partition on purpose, and has not died.
+        """Record on the engine that this process gives up the partition on purpose, so that the next owner
+        does not assume that it died.
 
         Raises `StaleToken` or `LeaseLost`.
         """
@@ -224,20 +253,24 @@ class OwnedPartition:
                 self._opened.put(self._counters._replace(owner="").dump())
 
     def _put(self, value: bytes, changes: Sequence[Change]) -> None:
-        """Store outcomes of items. If the engine does not answer, try again until the lease on the partition ends."""
+        """Write the outcomes of a job's items to the partition's record on the engine.
+
+        If the engine does not answer, retry until the lease on the partition ends.
+        """
         while True:
             assert self._opened is not None, "items are loaded before their outcomes are recorded"
             try:
-                # Repeating the write does no harm if only the reply was lost.
+                # Retrying is safe: if an earlier attempt succeeded and only its reply was lost, writing the same
+                # outcomes again does no harm.
                 self._opened.put(value, changes)
                 return
             except (Unavailable, OutcomeUnknown):
                 self._reopen()
 
     def _reopen(self) -> None:
-        """Wait until the engine answers again, so that outcomes can be recorded.
+        """Reopen the stored record of this partition's results for writing, retrying until the server answers again.
 
-        Raises `LeaseLost` if the lease on the partition ends first.
+        Raises `LeaseLost` if this process's lease on the partition expires first.
         """
         assert self._cell is not None
         while not self.lost:
@@ -249,5 +282,6 @@ class OwnedPartition:
                 pass
         job = self._records.job
         raise LeaseLost(
-            f"the lease on partition {self.partition} of job {job!r} expired while the engine did not answer"
+            f"the lease on partition {self.partition} of job {job!r} expired while the engine did not answer, "
+            "so this process can no longer record results for that partition"
         )

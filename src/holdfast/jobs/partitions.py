@@ -27,9 +27,10 @@ RELOAD_S = 1.0
 
 
 class WorkerTask(NamedTuple):
-    """The next work for a thread: run items of a partition, or load more items.
+    """A unit of work for a worker thread of a batch job: either run the command for some items of a partition,
+    or load more of its items.
 
-    If ``items`` is empty, the thread has to load items. ``tries`` is how often the items were tried before.
+    Empty ``items`` means that the thread has to load items. ``tries`` is how many times the items were tried before.
     """
 
     partition: OwnedPartition
@@ -38,9 +39,10 @@ class WorkerTask(NamedTuple):
 
 
 class OwnedPartitions:
-    """The partitions of a job that a member owns, and their running commands.
+    """The partitions (shares of the items) of a batch job that this process owns, and the commands
+    that are running for them.
 
-    ``state`` is the state of the job when the member last read it.
+    ``state`` is the job's shared state as this process last read it.
     """
 
     def __init__(self, records: JobRecords, owner: str) -> None:
@@ -50,14 +52,15 @@ class OwnedPartitions:
         self.stopping = False
         self._records = records
         self._owner = owner
-        self._live: dict[int, OwnedPartition] = {}  # by number: the owned partitions that may have work
+        # This holds the subset of `owned` that may still have items to run, by partition number.
+        self._live: dict[int, OwnedPartition] = {}
         self._hurries = False
         self._changed = threading.Condition()
 
-    # -- partitions come and go
+    # The following methods handle partitions that this process gains or loses.
 
     def add(self, partition: int, lease: Lease, has_work: bool) -> None:
-        """Add a partition that this member owns from now on.
+        """Record that this process now owns ``partition``, a share of the batch job's items, under ``lease``.
 
         If ``has_work`` is false, no items of the partition are loaded until `reload` is called.
         """
@@ -71,9 +74,10 @@ class OwnedPartitions:
                     part.load_at = NEVER_S
 
     def hand_over(self, partition: int) -> None:
-        """Release a partition once its running commands have ended, so that no item runs twice.
+        """Give up a partition of the job so that another process can take it. Wait for its running commands first,
+        so that no item runs twice.
 
-        If the partition is lost already, stop its commands.
+        If the lease on the partition is already lost, stop its commands instead.
         """
         with self._changed:
             part = self.owned.pop(partition, None)
@@ -94,7 +98,11 @@ class OwnedPartitions:
             )
 
     def discard(self, part: OwnedPartition) -> None:
-        """Stop the work on a partition that this member, or whose records the engine, has lost."""
+        """Stop working on a partition of a job's items, because this process has lost the partition's lease or the
+        engine has lost its records.
+
+        If the lease is still held and the job is not stopping, the partition is loaded again after a short delay.
+        """
         with self._changed:
             part.closing = True
             if self.owned.get(part.partition) is part:
@@ -108,7 +116,9 @@ class OwnedPartitions:
         self.stop_commands(part)
 
     def reload(self, partition: int) -> None:
-        """Load more items of a partition soon, because new items may have been stored."""
+        """Have a worker thread load the job items of ``partition`` from the engine again soon, because new
+        items may have been added.
+        """
         with self._changed:
             part = self.owned.get(partition)
             if part is not None:
@@ -116,26 +126,28 @@ class OwnedPartitions:
                 self._live[partition] = part
                 self._changed.notify()
 
-    # -- work
+    # The following methods hand out work to the worker threads and keep track of it.
 
     @property
     def idle(self) -> bool:
-        """Whether no command runs, and no owned partition is known to have items to run."""
+        """Whether this process has nothing to do for the job: no command is running, and none of its partitions is
+        known to have items left to run.
+        """
         with self._changed:
             return not self.commands and all(part.idle for part in self._live.values())
 
     def next_task(self, count: int, room: int) -> WorkerTask | None:
-        """Wait for the next task, and return it; None if the member stops.
+        """Wait for the next task for a worker thread, and return it. Return None if this process is leaving the job.
 
-        A task has at most ``count`` items, and several only if they fit into ``room`` bytes. Call `task_done` when the
-        task is done.
+        A task is either to run a batch of items, or to load more items. A batch has at most ``count`` items, and more
+        than one only if together they fit into ``room`` bytes. Call `task_done` when the task is done.
         """
         with self._changed:
             while not self.stopping:
                 now = monotonic()
                 idle: list[int] = []
-                # Newer partitions run first, because the oldest are handed over first, and a hand-over waits for
-                # commands.
+                # Take items from the most recently acquired partitions first. The oldest are the first to be handed to
+                # other processes, and a hand-over has to wait for their running commands.
                 low: OwnedPartition | None = None
                 for partition, part in reversed(self._live.items()):
                     if part.closing or part.lost:
@@ -160,13 +172,18 @@ class OwnedPartitions:
             return None
 
     def task_done(self, part: OwnedPartition) -> None:
-        """Record that a task of this partition is done."""
+        """Record that a worker thread has finished running or loading items of the partition ``part``,
+        and wake the waiting threads.
+        """
         with self._changed:
             part.active -= 1
             self._changed.notify_all()
 
     def loaded(self, part: OwnedPartition, items: Sequence[JobItem] | None) -> None:
-        """Add loaded items to a partition. If ``items`` is None, loading has failed, and is tried again later."""
+        """Queue the work items that were fetched from the server for the job's partition ``part``.
+
+        ``items`` is None if fetching them failed, in which case another attempt is scheduled.
+        """
         with self._changed:
             part.loading = False
             part.add(items or ())
@@ -182,16 +199,18 @@ class OwnedPartitions:
             for one in items:
                 part.retry(one, tries, monotonic() + delay_s)
 
-    # -- the end
+    # The following methods wind down this process's work on the job.
 
     def stop(self) -> None:
-        """Accept no more partitions, and start no more tasks."""
+        """Begin to shut down this process's work on the job: accept no more partitions, and start no more commands."""
         with self._changed:
             self.stopping = True
             self._changed.notify_all()
 
     def hurry(self) -> None:
-        """Let `hand_over` return without waiting for running commands. A signal handler may call this."""
+        """Make `hand_over` give up partitions at once, instead of waiting for their running commands to finish. A
+        signal handler may call this.
+        """
         self._hurries = True
 
     def stop_commands(self, part: OwnedPartition | None = None) -> None:

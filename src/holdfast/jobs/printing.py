@@ -23,9 +23,10 @@ CLEAR_LINE = b"\r\033[2K"
 
 
 class OutputPrinter:
-    """Prints the output of each run of a job's command when the command has ended, so that no two outputs mix.
+    """A printer for the output of a batch job's commands. It prints each command's output in one piece when the command
+    has ended, so that parallel commands do not mix their output.
 
-    With ``has_bar``, the last line of the terminal is a progress bar, which is cleared first.
+    ``has_bar`` says that the terminal's last line shows a progress bar, which must be cleared before printing.
     """
 
     def __init__(self, has_bar: bool = False) -> None:
@@ -35,7 +36,9 @@ class OutputPrinter:
 
     @contextlib.contextmanager
     def capturing(self) -> Generator[CapturedOutput]:
-        """Yield pipes for the output of one command. They are closed after the ``with`` block, unless more may come."""
+        """Provide pipes that capture one command's output during a ``with`` block. They are closed afterwards, unless
+        processes that the command started may still write to them.
+        """
         output = CapturedOutput()
         try:
             yield output
@@ -45,10 +48,10 @@ class OutputPrinter:
                     output.close()
 
     def show(self, output: CapturedOutput, items: Sequence[JobItem], *, is_last: bool) -> None:
-        """Print the output of a command that ran for some items.
+        """Print the captured ``output`` of one run of the job's command, which processed ``items``.
 
-        ``is_last`` is False if the same items are tried again. What processes in the background write later is printed
-        at the end. Raises OSError if the output cannot be written.
+        ``is_last`` is False if these items will be retried. If the command left background processes, their later
+        output is printed at the end. Raises OSError if the output cannot be written.
         """
         is_late = output.settle()
         with self._lock:
@@ -69,18 +72,20 @@ class OutputPrinter:
             output.print_rest()
 
     def finish(self) -> None:
-        """Print what was held back, and what has come late."""
+        """Print all remaining output: any that was held back, and any that background processes wrote
+        after their command had ended.
+        """
         with self._lock:
             while self._late:
                 self._end(self._late.pop(0))
 
 
 class OrderedPrinter(OutputPrinter):
-    """Prints the outputs of the command in the order of the input.
+    """A printer that writes the outputs of a batch job's command in the order of the input items.
 
-    An output is held back in a temporary file until the items before it are done here. What then still has a gap before
-    it, since other members ran those items, is printed at the end. Of an item that is tried again, only the last
-    output is printed. Each command must run for one item only.
+    Each output is held in a temporary file until this process has finished all earlier items. If other processes ran
+    some of those items, the output is printed at the end. If an item is retried, only its last output is printed. The
+    command must be given one item at a time.
     """
 
     def __init__(self, given: JobInput, has_bar: bool = False) -> None:
@@ -88,9 +93,12 @@ class OrderedPrinter(OutputPrinter):
         self._given = given
         self._held = tempfile.TemporaryFile("a+b", buffering=0)  # noqa: SIM115 - it is open as long as this object lives
         self._size = 0
-        # By position in the input: where the output begins in the file, and its size, which is -1 if there is none yet.
+        # For each input item, by position, these arrays hold the offset and the size of its command's output in the
+        # temporary file. The size is -1 until the item has output.
         self._starts, self._sizes = array("q"), array("q")
-        self._others: list[tuple[int, int]] = []  # the outputs of items that this member was not given
+        # This lists the offset and size, in the temporary file, of each output that has no place in the input order,
+        # for example because its item came from another process. These outputs are printed last.
+        self._others: list[tuple[int, int]] = []
         self._next = 0
 
     def _show(self, stdout: CapturedStream, items: Sequence[JobItem], is_last: bool) -> None:
@@ -104,14 +112,18 @@ class OrderedPrinter(OutputPrinter):
             self._place(start, stdout.printed, item.id)
 
     def hold(self, output: bytes, id: str) -> None:
-        """Print the output for the item with this id when it is its turn."""
+        """Hold back the ``output`` of the job's item ``id``, and print it once the outputs of all earlier items of
+        the input have been printed.
+        """
         with self._lock:
             start = self._size
             write(self._held.fileno(), output)
             self._place(start, len(output), id)
 
     def _place(self, start: int, size: int, id: str) -> None:
-        """Note which item has the output that was just appended to the file, and print all whose turn has come."""
+        """Record that the output of the item ``id`` takes up ``size`` bytes from the offset ``start`` in the temporary
+        file. Then print all outputs that are next in input order.
+        """
         self._size += size
         position = self._given.position(id)
         missing = 0 if position is None else position + 1 - len(self._sizes)
@@ -119,10 +131,11 @@ class OrderedPrinter(OutputPrinter):
             self._starts.extend([0] * missing)
             self._sizes.extend([-1] * missing)
         if not self._given:
-            self._print(start, size)  # a member without items has no order to keep
+            self._print(start, size)  # this process supplied no input, so there is no input order to preserve
             return
         if position is None or self._sizes[position] >= 0:
-            # The item is another member's, or it ran once more because its first completion was not recorded.
+            # This output cannot be printed in input order, so set it aside. Either its item came from another process's
+            # input, or the item ran a second time because its first completion was not recorded.
             self._others.append((start, size))
             return
         self._starts[position], self._sizes[position] = start, size
@@ -145,7 +158,9 @@ class OrderedPrinter(OutputPrinter):
 
 
 def allow_files(workers: int) -> None:
-    """Raise this process's limit of open files, if that is needed and allowed, so that each worker can have some."""
+    """Raise this process's soft limit on open files, as far as the hard limit allows, if it is too low to run
+    ``workers`` commands at once.
+    """
     if os.name != "nt":
         import resource
 

@@ -24,14 +24,15 @@ PAUSE_S = 0.25
 
 
 class InputPublisher:
-    """Publishes the input of one member. ``is_done`` is True when all of it is published.
+    """An uploader that stores one process's work items on the server, where all processes of the job can read them.
 
-    With ``retries_dead``, a user wants all dead letters to be tried again, also those that are not in the input.
+    ``is_done`` is True once all items are stored. ``retries_dead`` means that the user wants all permanently failed
+    items (dead letters) to be retried, even those that are not in this input.
     """
 
     def __init__(self, records: JobRecords, given: JobInput, partitions: OwnedPartitions, retries_dead: bool) -> None:
         self.is_done = False
-        self.had_dead = False  # whether the job had dead letters when the member joined
+        self.had_dead = False  # whether the job's dead-letter list had items when this process joined
         self._records = records
         self._given = given
         self._partitions = partitions
@@ -39,7 +40,9 @@ class InputPublisher:
 
     @contextlib.contextmanager
     def announced(self) -> Generator[None]:
-        """Show other members, during this ``with`` block, that this member still adds items."""
+        """Hold a lease during the ``with`` block that tells the job's other processes that this one
+        is still adding input items.
+        """
         lease = self._records.publishers().join(ttl_s=self._records.ttl_s)
         try:
             yield
@@ -48,7 +51,11 @@ class InputPublisher:
                 lease.release()
 
     def run(self, announced: contextlib.ExitStack) -> None:
-        """Publish all items, and try again after an interruption. Leave the context ``announced`` at the end."""
+        """Upload all of this process's work items to the server, retrying after interruptions.
+
+        While the `ExitStack` ``announced`` is open, other processes are told that more items are coming. This method
+        closes it when it is finished.
+        """
         partitions = self._partitions
         with announced:
             if self._given:
@@ -68,7 +75,9 @@ class InputPublisher:
         return not self._partitions.stopping
 
     def _follow_input(self) -> None:
-        """Publish items while more of them arrive, until the input ends or the member stops."""
+        """Store input items on the engine as they are read, until the input ends or this
+        process stops working on the job.
+        """
         publisher = StreamPublisher(self._records, self._given)
         is_complete = False
         while not is_complete and self._may_go_on():
@@ -76,18 +85,24 @@ class InputPublisher:
             self._repeat(lambda: publisher.publish(self._partitions.state, self._may_go_on, self._partitions.reload))
 
     def _compare_failures(self) -> None:
-        """Note which items have failed before and are not in the input any more, since a user has corrected it."""
+        """Record which of the job's previously failed items are no longer in the input, because the
+        user has corrected the input.
+        """
         records, state = self._records, self._partitions.state
         dead = [one.id for one, _ in dead_items(records)] if self.had_dead else []
         if dead or records.notes(state).failed:
             records.change_notes(state, lambda notes: notes.compared(state.session, dead, self._is_wanted))
 
     def _is_wanted(self, id: str) -> bool:
-        """Return whether this member wants an item that failed before to be run."""
+        """Return whether the item ``id``, which failed in an earlier run of the job, should be run again: it is in this
+        process's input, or the user asked to retry all failed items.
+        """
         return self._retries_dead or self._given.has(id)
 
     def _repeat(self, request: Callable[[], None]) -> None:
-        """Make requests, and make them again if the engine did not answer, or if the lease for them was lost."""
+        """Call ``request``, and retry it for up to `OUTAGE_S` seconds if the engine does not answer or the
+        lease that it uses is lost.
+        """
         until = monotonic() + OUTAGE_S
         while True:
             try:

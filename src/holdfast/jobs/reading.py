@@ -15,10 +15,11 @@ from .job_input import JobInput
 
 
 def start_reading(stream: IO[bytes], tell: Callable[[str], None], *, null: bool = False) -> JobInput:
-    """Return the items of a stream, which a thread goes on reading.
+    """Start a thread that reads a batch job's items from ``stream``. Return at once the `JobInput` to
+    which that thread adds them.
 
     An item is a line of text. With ``null``, an item ends at a NUL byte instead, and keeps all its other bytes.
-    ``tell`` is called with a message about lines that were probably not meant as they are.
+    ``tell`` is called with a warning about lines that look like mistakes.
     """
     given = JobInput(is_complete=False)
     arguments = (given, _own_stream(stream), tell, null)
@@ -43,21 +44,23 @@ def _read(given: JobInput, stream: BufferedIOBase, tell: Callable[[str], None], 
 
 
 def _own_stream(stream: IO[bytes]) -> BufferedIOBase:
-    """Return another object that reads the same file.
+    """Return a separate stream that reads the same file as ``stream``, through a duplicate of its file descriptor.
 
-    While a thread waits in a read, nobody can close the object that it reads, and Python would wait for that when it
-    exits.
+    A stream cannot be closed while a thread is blocked reading it, so Python would hang at exit if the reader
+    thread used ``stream`` itself.
     """
     try:
         return io.BufferedReader(io.FileIO(os.dup(stream.fileno())), BLOCK_BYTES)
     except (OSError, AttributeError):
-        return cast(BufferedIOBase, stream)  # it is in memory
+        # A stream without a file descriptor is in memory, so it can be used directly.
+        return cast(BufferedIOBase, stream)
 
 
 def null_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
-    """Yield the parts of a stream that end with NUL bytes, without these bytes, in lists of many parts each.
+    """Split ``stream`` into NUL-terminated items, as written by ``find -print0``, and yield them in
+    batches, without the NUL bytes.
 
-    Raises `Misuse` if the stream has lines instead, which would all become one item.
+    Raises `Misuse` if the stream has newlines but no NUL byte, because all its lines would become one item.
     """
     rest: list[bytes] = []
     has_null = False
@@ -69,5 +72,8 @@ def null_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
         rest.append(last)
     last = b"".join(rest)
     if not has_null and b"\n" in last:
-        raise Misuse("the input has line ends, but no NUL byte: write it with find -print0, or leave --null out")
+        raise Misuse(
+            "the input has line ends, but no NUL byte, although --null expects items separated by NUL bytes: "
+            "produce it with find -print0, or leave --null out"
+        )
     yield [last]

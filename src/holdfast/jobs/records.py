@@ -44,10 +44,10 @@ class JobRecords:
         self.job = job
         self.ttl_s = ttl_of(client.capabilities, ttl_s)
 
-    # -- the state of the job
+    # The following methods read and change the stored state of the job as a whole.
 
     def state(self) -> JobState | None:
-        """Return the present state of the job, or None if there is no such job."""
+        """Read the batch job's shared state from the engine. Return None if the job does not exist."""
         value = self._job_cell().read([]).value
         return None if value is None else JobState.load(value)
 
@@ -68,19 +68,20 @@ class JobRecords:
         retry_dead: bool = False,
         command: str = "",
     ) -> tuple[JobState, Share]:
-        """Join the job, or create the job if it does not exist.
+        """Join the job as one of its worker processes, creating the job if it does not exist.
 
-        Return the state of the job, and this member's share of the partitions. ``join(state)`` makes this process a
-        member, and returns the share. With ``again``, a finished job without members is run once more. ``command`` is
-        the digest of the member's command, which is noted if the job begins. Raises `Misuse` if the job has a different
-        number of partitions.
+        Return the state of the job, and this process's share of the job's partitions. The callback ``join(state)`` does
+        the actual joining, and returns that share. With ``again``, a finished job that has no workers is started over.
+        ``command`` is a digest of this process's command, which is stored if the job begins with this call. Raises
+        `Misuse` if the job exists with a different number of ``partitions``.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
             stored = None if opened.value is None else JobState.load(opened.value)
             state = stored or JobState(partitions or PARTITIONS)
             if state.old is not None:
-                # An earlier member may have died before it deleted the records of the last run.
+                # The process that restarted the job may have died before it deleted the records of the
+                # previous run, so delete them now.
                 self._delete_generation(*state.old)
                 state = replace(state, old=None)
             others = self.members(state).members()
@@ -103,17 +104,20 @@ class JobRecords:
             return state, join(state)
 
     def check_partitions(self, state: JobState, partitions: int | None) -> None:
-        """Raise `Misuse` if a user asks for another number of partitions than the job has."""
+        """Raise `Misuse` if the requested number of ``partitions`` differs from the number that the existing job
+        has. None is always accepted.
+        """
         if partitions is not None and partitions != state.partitions:
             raise Misuse(
-                f"job {self.job!r} has {state.partitions} partitions, not {partitions}, and keeps them: give "
-                f"--partitions {state.partitions}, or leave it out"
+                f"job {self.job!r} has {state.partitions} partitions, not {partitions}, and this number "
+                f"cannot be changed: give --partitions {state.partitions}, or leave it out"
             )
 
     def stop(self, session: int, why: str) -> None:
-        """Tell all present members of the job to stop, and store the reason.
+        """Tell all processes that are working on the job to stop, and store the reason ``why``.
 
-        ``session`` is the number of the present session of the job. Members of a later session are not stopped.
+        ``session`` is the job's session number as the caller knows it. It rises when a stopped or abandoned job is
+        resumed; if it has risen since, nothing is stopped.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
@@ -123,11 +127,17 @@ class JobRecords:
                     opened.put(replace(state, stop=why).dump())
 
     def notes(self, state: JobState) -> JobNotes:
-        """Return the notes about the present generation of the job."""
+        """Read the `JobNotes` of the job's current run. They contain a hash of the job's command, and any failed
+        items that stopped the job.
+        """
         return JobNotes.load(self._job_cell().read([NOTES]).entries.get(NOTES), state)
 
     def change_notes(self, state: JobState, change: Callable[[JobNotes], JobNotes]) -> None:
-        """Replace the notes about the job by what ``change`` returns, unless the job was begun again."""
+        """Update the job's stored `JobNotes`, which record a digest of its command and its failed items.
+
+        ``change`` takes the current notes and returns the new ones. Nothing happens if the job has been restarted from
+        scratch since ``state`` was read.
+        """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
             if opened.value is not None and JobState.load(opened.value).generation == state.generation:
@@ -135,7 +145,7 @@ class JobRecords:
                 opened.set(NOTES, change(notes).dump())
 
     def members(self, state: JobState) -> Partitions:
-        """Return the group of the job's members, which divides the partitions among them."""
+        """Return the `Partitions` object that processes join in order to get a share of this job's partitions."""
         return self.client.partitions(self._group_name, state.partitions, self.ttl_s)
 
     @property
@@ -143,16 +153,16 @@ class JobRecords:
         return f"each:{self.job}"
 
     def publishers(self) -> Group:
-        """Return the group of members that are still adding items.
+        """Return the `Group` of the processes that are still adding input items to this job.
 
-        While this group has members, the job cannot be finished.
+        The job cannot be finished while this group has members.
         """
         return self.client.group(f"each:publishing:{self.job}")
 
     def delete_unused(self) -> int:
         """Delete the job with all its records, and return how many items it had.
 
-        Raises `Misuse` if the engine has no such job, or if the job has members.
+        Raises `Misuse` if the job does not exist, or if any process is still working on it.
         """
         with self.lock("job"):
             state = self.existing_state()
@@ -164,28 +174,30 @@ class JobRecords:
             return items
 
     def delete(self) -> None:
-        """Delete everything that the engine keeps of the job. The job must have no members."""
+        """Delete all data of this job from the engine. No process may be working on the job any more."""
         state = self.state()
         if state is not None:
             for generation, partitions in [(state.generation, state.partitions), *([state.old] if state.old else [])]:
                 self._delete_generation(generation, partitions)
             session = self.client.session
-            # The assignment of partitions to members is a cell with the address of their group.
+            # The assignment of partitions to processes is stored under the address of the job's group of
+            # processes, so delete it there.
             group = member_turnstile(session.engine.capabilities, self._group_name, state.partitions, self.ttl_s)
             drive(session.call(session.engine.drop(group.address)))
             self._job_cell().drop()
 
-    # -- the partitions
+    # The following methods read the progress of the partitions into which the job's items are divided.
 
     def count(self, state: JobState, known: JobCounters | None = None) -> JobCounters:
-        """Return the number of published, completed and failed items of each partition.
+        """Read how many items each partition of the job has, and how many of them are completed or have failed.
 
-        ``known`` may have earlier numbers. Partitions that were finished by then are not read again.
+        ``known`` is the result of an earlier call, if any. Partitions that it shows as finished are not read again.
         """
         numbers = None if known is None else known.unfinished
         counters = dict(enumerate(known.counters)) if known is not None else {}
         published = dict(enumerate(known.published)) if known is not None else {}
-        # The outcomes must be read before the items. Otherwise an unfinished job could look finished.
+        # Read the counts of finished items before the counts of all items. Items may be added between the two reads, so
+        # the opposite order could make an unfinished job look finished.
         counters |= {p: PartitionCounters.load(value) for p, value in self._values(self._outcome_name, state, numbers)}
         published |= dict(self.published(state, numbers))
         return JobCounters(tuple(published.values()), tuple(counters.values()), state.retrials)
@@ -193,9 +205,10 @@ class JobRecords:
     def published(
         self, state: JobState, partitions: Sequence[int] | None = None
     ) -> Iterator[tuple[int, PublishedInput]]:
-        """Return pairs of a partition and the description of its published items.
+        """Return a (partition number, `PublishedInput`) pair for each partition, describing the
+        items stored in it so far.
 
-        By default, all partitions are read.
+        Only ``partitions`` are read, or all partitions if that is None.
         """
         return ((p, PublishedInput.load(value)) for p, value in self._values(self._input_name, state, partitions))
 
@@ -211,23 +224,25 @@ class JobRecords:
         counters = self.count(state)
         return counters.items > 0 and not counters.unfinished
 
-    # -- locks and cells
+    # The following methods give access to the locks and cells (stored values) that make up a job.
 
     def lock(self, what: str) -> Lock:
-        """Return the lock for a part of the job: "job" for its state, "in" for adding items."""
+        """Return one of the batch job's two locks: ``what`` is "job" for the lock that protects its state, or "in" for
+        the lock that is held while adding input items.
+        """
         return self.client.lock(f"each:{what}:{self.job}", ttl_s=self.ttl_s)
 
     def input_cell(self, state: JobState, partition: int) -> Cell:
-        """Return the stored record of a partition's published items.
+        """Return the `Cell` in which the engine stores the input items of one partition of the job.
 
-        The record is a cell with an entry for each block of items.
+        The items are stored in blocks, each as one key-value entry of the cell.
         """
         return self.client.cell(self._input_name(state, partition))
 
     def outcome_cell(self, state: JobState, partition: int) -> Cell:
-        """Return the stored record of a partition's completed and failed items.
+        """Return the `Cell` in which the engine stores the outcomes for one partition of a job's items.
 
-        The record is a cell with an entry for each of these items.
+        The cell has an entry for each item that was completed or has failed.
         """
         return self.client.cell(self._outcome_name(state, partition))
 

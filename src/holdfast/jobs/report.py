@@ -13,12 +13,13 @@ LISTED = 20
 
 @dataclass(frozen=True)
 class JobSettings:
-    """How one member takes part in a job.
+    """The settings with which one process takes part in a shared batch job.
 
-    ``workers`` is how many commands it runs at once, and ``retry`` how often a failed item is tried again. With
-    ``keep_going``, an item that fails for good goes on the dead-letter list and does not stop the job. ``again`` runs a
-    finished job once more; ``retry_dead`` runs only its dead letters. A member without items waits up to ``wait_s``
-    seconds for one that brings some, also if the job is finished and ``wait_finished`` is True.
+    ``workers`` is how many commands it runs at once, and ``retry`` how many times a failed item is retried. With
+    ``keep_going``, an item that fails on every try goes on the dead-letter list instead of stopping the job. ``again``
+    reruns a finished job; ``retry_dead`` reruns only the items on its dead-letter list. A process without input waits
+    up to ``wait_s`` seconds for another one to supply items. If the job is finished, it waits only if
+    ``wait_finished`` is True.
     """
 
     workers: int
@@ -32,21 +33,22 @@ class JobSettings:
 
     def __post_init__(self) -> None:
         if self.workers < 1:
-            raise Misuse(f"a member must have 1 worker or more, not {self.workers}")
+            raise Misuse(f"a process that runs a job must have 1 worker or more, not {self.workers}")
         if self.retry < 0:
-            raise Misuse(f"retry must be 0 or more, not {self.retry}")
+            raise Misuse(f"retry (the number of times to retry a failed item) must be 0 or more, not {self.retry}")
         if self.again and self.retry_dead:
             raise Misuse(
-                "--again runs the whole job again, and --retry-dead only its dead letters: give one of them, not both"
+                "--again runs the whole job again, and --retry-dead only its permanently failed items (dead "
+                "letters): give one of them, not both"
             )
 
 
 @dataclass(frozen=True)
 class JobProgress:
-    """The progress of a job at one moment.
+    """The progress of a shared batch job at one moment.
 
-    ``items``, ``done`` and ``failed`` are numbers of items of the whole job. ``running`` is how many commands this
-    member runs, and ``partitions`` how many partitions it owns.
+    ``items``, ``done`` and ``failed`` count the items of the whole job, across all processes. ``running`` is how many
+    commands this process is running, and ``partitions`` how many of the job's partitions it owns.
     """
 
     items: int
@@ -58,7 +60,9 @@ class JobProgress:
 
 @dataclass
 class JobSummary:
-    """What a member reports about a job when the member leaves the job."""
+    """The final status and statistics of a batch job, as one participating process reports them when
+    it stops working on the job.
+    """
 
     job: str
     status: str

@@ -12,10 +12,10 @@ from .records import JobRecords
 
 
 def completions(records: JobRecords) -> Iterator[dict[str, Any]]:
-    """Yield a dictionary for each completed item of a job.
+    """Yield a dictionary for each completed item of a batch job.
 
-    The dictionary has the item, its output, and the member that completed the item. ``cut`` is True if the output was
-    longer than what is kept. Raises `Misuse` if the engine has no such job.
+    The dictionary has the item, its command's output, and the process that completed it. Its ``cut`` field is True if
+    the stored output was truncated. Raises `Misuse` if the engine has no such job.
     """
     state = records.existing_state()
     for partition, counters in enumerate(records.count(state).counters):
@@ -28,16 +28,16 @@ def completions(records: JobRecords) -> Iterator[dict[str, Any]]:
 
 
 def dead_letters(records: JobRecords) -> Iterator[dict[str, Any]]:
-    """Yield a dictionary for each item that has failed for good.
+    """Yield a dictionary for each item on a batch job's dead-letter list, that is, each item that failed on every try.
 
-    The dictionary has the item, its exit code, and the member that ran the item. Raises `Misuse` if the engine has no
-    such job.
+    The dictionary has the item, its command's exit code, and the process that ran it. Raises `Misuse` if
+    the engine has no such job.
     """
     return ({**one.to_dict(), **record} for one, record in dead_items(records))
 
 
 def dead_items(records: JobRecords) -> Iterator[tuple[JobItem, dict[str, Any]]]:
-    """Yield each item that has failed for good, and the record of its failure."""
+    """Yield ``(item, details of its failure)`` for each item of a batch job that failed on every try."""
     state = records.existing_state()
     job = records.count(state)
     for partition, counters in enumerate(job.counters):

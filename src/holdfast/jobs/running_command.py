@@ -25,11 +25,12 @@ TIMED_OUT = 124
 
 @dataclass(frozen=True)
 class CommandOutcome:
-    """How a command ended.
+    """The result of running a job's command once, for one or more items.
 
-    ``outputs`` has the output for each item, if it was collected, and ``cut`` the numbers of those outputs that were
-    too long. ``stopped`` is True if the member ended the command because it was no longer needed. ``note`` explains a
-    problem that the exit code does not explain. If the exit code is 0, the items are done, but their output is lost.
+    ``code`` is the exit code. ``outputs`` contains the output for each item, if output was collected, and ``cut`` the
+    indexes of the outputs that were too long. ``stopped`` is True if holdfast ended the command because it was no
+    longer needed. ``note`` describes any problem that the exit code does not explain. A note together with exit code 0
+    means that the items are done, but their output is lost.
     """
 
     code: int
@@ -57,10 +58,10 @@ class RunningCommand:
         stdout: int | None = None,
         stderr: int | None = None,
     ) -> CommandOutcome:
-        """Run the command for these items until it ends, and return the outcome.
+        """Run the job's command on the input items ``lines``, wait for it to end, and return the outcome.
 
-        The command prints to the file descriptors ``stdout`` and ``stderr``, by default to those of this process.
-        Raises `CannotStart` if it cannot be started, whatever the items are.
+        The command writes to the file descriptors ``stdout`` and ``stderr``, by default to those of this process.
+        Raises `CannotStart` if the command cannot be started for a reason that does not depend on the items.
         """
         try:
             arguments = self._command.arguments(lines)
@@ -94,7 +95,9 @@ class RunningCommand:
 
     @contextlib.contextmanager
     def _time_limit(self) -> Generator[None]:
-        """End the command if this ``with`` block takes longer than the timeout of the job."""
+        """Stop the running command if the ``with`` block takes longer than the timeout that is set for
+        each of the job's commands.
+        """
         if self._command.timeout_s is None:
             yield
             return
@@ -119,7 +122,9 @@ class RunningCommand:
             self._stopped = self._stopped or self._process is None or self._ending is not None or self._end()
 
     def _end(self) -> bool:
-        """Start a thread that ends the command. Return False if the command has already ended."""
+        """Start a background thread that terminates the running command and its process group. Return False if
+        the command is not running.
+        """
         process = self._process
         if process is None or _has_ended(process):
             return False
@@ -150,15 +155,16 @@ class RunningCommand:
         }
         if os.name == "nt":
             return subprocess.Popen([os.fsdecode(argument) for argument in arguments], **options)  # type: ignore[call-overload,no-any-return]
-        # The command gets its own process group, so that Ctrl-C does not reach it before this process can end it in
-        # order.
+        # The command gets its own process group, so that Ctrl-C reaches only this process, which then stops the
+        # command in an orderly way.
         files = self._command.inherited_files
         return subprocess.Popen(arguments, process_group=0, pass_fds=files, **options)  # type: ignore[call-overload,no-any-return]
 
     def _not_started(self, name: bytes, error: OSError) -> CommandOutcome:
-        """Return the outcome of a command that could not be started for these items.
+        """Convert the ``error`` from starting the program ``name`` into a failed outcome for the current job items.
 
-        Raises `CannotStart` if the command could not be started for other items either.
+        Raises `CannotStart` instead if the error would occur for any item: the program is missing or not executable,
+        and its name does not depend on the item.
         """
         trouble = CannotStart(os.fsdecode(name), error)
         depends_on_items = "{}" in self._command.argv[0]

@@ -37,12 +37,15 @@ SHELL = "(?:sh|bash|dash|ash|ksh|zsh|fish)"
 OBSCURE = re.compile(
     "|".join(
         (
-            r"`|<<|\$['\"\[]|\(\(|\\\{\}|(?:^|[\s;&|(])#",  # quotes and comments of other kinds, and arithmetic
-            r"\w\[[^]]*\{\}|\$\{[^}]*\{\}",  # an index of an array, which may run commands
+            # This matches shell syntax that is hard to analyse: backticks, here-documents, special
+            # quotes, arithmetic and comments.
+            r"`|<<|\$['\"\[]|\(\(|\\\{\}|(?:^|[\s;&|(])#",
+            # {} inside an array index or inside ${...}, where the shell may run an item as a command.
+            r"\w\[[^]]*\{\}|\$\{[^}]*\{\}",
             rf"\[\[.*\s{COMPARISON}\s|\[\s+-v\b|\b(?:printf|test)\s+-v\b",
             r"\b(?:eval|trap|alias|source|let|declare|typeset|unset|ssh|rsh|su|watch|parallel|system|popen)\b",
             rf"\b(?:{SHELL}|script|flock|runuser)\b[^;|&\n]*\s-[a-zA-Z]*c\b|\b{SHELL}\s+<",
-            rf"\|\s*(?:sudo\s+)?(?:\S*/)?(?:{SHELL}|at|batch)\s*(?:[-;&|)\n<>]|$)",  # a shell that reads a pipe
+            rf"\|\s*(?:sudo\s+)?(?:\S*/)?(?:{SHELL}|at|batch)\s*(?:[-;&|)\n<>]|$)",  # output piped into a shell
         )
     ),
     re.DOTALL,
@@ -56,9 +59,11 @@ CASE = re.compile(r"\bcase\b")
 
 
 def protected(argv: Sequence[str]) -> tuple[tuple[str, ...], frozenset[int]]:
-    """Return a command line that does the same, but in which no shell reads an item as code.
+    """Rewrite the command line ``argv`` so that an input item substituted for ``{}`` cannot be executed as shell code,
+    as it could in ``sh -c 'gzip {}'``.
 
-    Also return the numbers of the arguments in which only items that match `PLAIN` may replace ``{}``.
+    Return the equivalent command line, and the indexes of the arguments that could not be made safe. In those, only
+    items that match `PLAIN` (no special characters) may replace ``{}``.
     """
     found = _code(argv)
     if found is None:
@@ -67,15 +72,19 @@ def protected(argv: Sequence[str]) -> tuple[tuple[str, ...], frozenset[int]]:
     code = with_references(argv[at]) if is_known else None
     if code is None:
         return tuple(argv), frozenset({at})
-    # The shell's own arguments follow its code. The first is its name in messages, the others are $1, $2, …
+    # In `sh -c CODE NAME ARG…`, NAME becomes $0 and the ARGs become $1, $2, and so on. Insert the placeholder `{}`
+    # after NAME, so that the shell receives the input item as $1 and not as code.
     name, *others = argv[at + 1 :] or (shell,)
     return (*argv[:at], FIRST_LINE + code, name, "{}", *others), frozenset()
 
 
 def _code(argv: Sequence[str]) -> tuple[str, int, bool] | None:
-    """Return the name of a shell in a command line, the number of the argument that is its code, and if it is known.
+    """Find the argument of a command line that is shell code and contains the placeholder ``{}``,
+    as in ``sh -c 'gzip {}'``.
 
-    Return None if no code of a shell has ``{}`` as a part. If all the code is ``{}``, the items are meant to be code.
+    Return the shell's name, the index of that argument, and whether it is a local sh-like shell whose syntax holdfast
+    understands. Return None if there is no such argument. Code that consists only of ``{}`` does not count, because the
+    input items are then meant to be run as code.
     """
     has_part = [number for number, one in enumerate(argv) if "{}" in one and one != "{}"]
     for number, argument in enumerate(argv):
@@ -99,7 +108,9 @@ def _code(argv: Sequence[str]) -> tuple[str, int, bool] | None:
 
 
 def _remote_command(argv: Sequence[str], start: int) -> range:
-    """Return the numbers of the arguments that ssh joins to the code for the remote shell: those after the host."""
+    """Return the indexes in ``argv`` of the ssh arguments that follow the host name. ssh joins these into the command
+    that the remote shell runs.
+    """
     has_host, number = False, start
     while number < len(argv) and (argv[number].startswith("-") or not has_host):
         has_host = has_host or not argv[number].startswith("-")
@@ -108,7 +119,10 @@ def _remote_command(argv: Sequence[str], start: int) -> range:
 
 
 def _after_options(argv: Sequence[str], start: int) -> int:
-    """Return the number of the argument that a shell reads as code because of its option -c; 0 if there is none."""
+    """Return the index in ``argv`` of the script that a shell runs because of its option -c, or 0 if -c is not given.
+
+    ``start`` is the index of the shell's first argument.
+    """
     has_code, number = False, start
     while number < len(argv) and argv[number][:1] in ("-", "+") and argv[number] not in ("-", "--"):
         option = argv[number]
@@ -121,17 +135,24 @@ def _after_options(argv: Sequence[str], start: int) -> int:
 
 
 def with_references(code: str) -> str | None:
-    """Return a shell's code with a reference to a variable in place of ``{}``; None if that may change its meaning."""
+    """Return the shell script ``code`` with each ``{}`` replaced by a properly quoted reference to a variable.
+
+    Return None if the replacement might change the meaning of the script.
+    """
     if OBSCURE.search(SAFE_COMPARISON.sub(")", code)):
         return None
     references = {"'": f"""'"{REFERENCE}"'""", '"': REFERENCE, ")": f'"{REFERENCE}"'}
     done: list[str] = []
-    ends = [")"]  # what ends each quote or bracket that is open; the code itself is like a bracket
+    # `ends` is a stack of the characters that will close the currently open quotes and parentheses. The top level of
+    # the script is treated as if it were in parentheses.
+    ends = [")"]
     number = 0
     while number < len(code):
         letter, end = code[number], ends[-1]
         if len(ends) > 1 and CASE.match(code, number):
-            return None  # its patterns end with brackets that no other bracket begins
+            # The patterns of a shell `case` statement end with an unmatched ")", which would break the
+            # tracking of brackets here.
+            return None
         if code.startswith("{}", number):
             done.append(references[end])
             number += 2

@@ -11,7 +11,7 @@ from .items import InputFingerprint
 
 @dataclass(frozen=True)
 class JobState:
-    """The state of a job, which all its members share."""
+    """The stored state of a batch job, shared by all processes that work on the job."""
 
     partitions: int
     generation: int = 1
@@ -29,18 +29,22 @@ class JobState:
 
     @staticmethod
     def load(data: bytes) -> JobState:
-        """Decode the stored state of a job."""
+        """Create a `JobState` from the JSON bytes that `dump` produced."""
         fields = json.loads(data)
         old = fields.pop("old")
         return JobState(**fields, old=None if old is None else (old[0], old[1]))
 
     def dump(self) -> bytes:
-        """Encode the state as JSON for storage."""
+        """Serialize this job state to JSON bytes, for storing on the server."""
         return json.dumps(asdict(self)).encode()
 
 
 class PartitionCounters(NamedTuple):
-    """The progress of one partition of a job. Its items are stored in blocks, which are numbered from 1."""
+    """Counters that record the progress of one partition of a batch job, such as how many
+    items are done or have failed.
+
+    Some of them refer to blocks: a partition's items are stored in blocks, which are numbered from 1.
+    """
 
     done: int = 0
     """How many items are completed."""
@@ -57,43 +61,51 @@ class PartitionCounters(NamedTuple):
 
     @staticmethod
     def load(data: bytes | None) -> PartitionCounters:
-        """Decode the stored counters of a partition; zeros if ``data`` is empty."""
+        """Decode the progress counters of one partition of a job from JSON. All counters are
+        zero if ``data`` is empty.
+        """
         return PartitionCounters(*json.loads(data)) if data else PartitionCounters()
 
     def dump(self) -> bytes:
-        """Encode the counters as JSON for storage."""
+        """Encode the progress counters of this partition of a job as JSON, to be stored on the engine."""
         return json.dumps(self).encode()
 
     def dead(self, retrials: int) -> int:
-        """Return how many items have failed for good.
+        """Return how many items in this partition of a batch job have failed permanently.
 
-        ``retrials`` is how often the job has tried all such items again.
+        Users can have all such items retried, and ``retrials`` is how many times they have done so for this job.
+        Failures from before the latest retry do not count.
         """
         return self.failed if self.retrial == retrials else 0
 
 
 class PublishedInput(NamedTuple):
-    """The number, the digest and the blocks of the items that are stored for one partition."""
+    """A summary of the input items that are stored for one partition of a batch job.
+
+    ``fingerprint`` has their count and digest. The items are stored in blocks, and ``blocks`` is the number of these.
+    """
 
     fingerprint: InputFingerprint = InputFingerprint()
     blocks: int = 0
 
     @staticmethod
     def load(data: bytes | None) -> PublishedInput:
-        """Decode the stored description of a partition's items. Empty ``data`` means that there are none."""
+        """Decode the stored summary of the items in one partition of a job. Empty ``data``
+        means that it has no items.
+        """
         if not data:
             return PublishedInput()
         fingerprint, blocks = json.loads(data)
         return PublishedInput(InputFingerprint(*fingerprint), blocks)
 
     def dump(self) -> bytes:
-        """Encode this description as JSON for storage."""
+        """Encode this summary of a partition's stored items as JSON."""
         return json.dumps(self).encode()
 
 
 @dataclass(frozen=True)
 class JobCounters:
-    """The progress of a job: the published items and the counters of each partition."""
+    """The progress of a job: for each partition, how many items were added, and how many have completed or failed."""
 
     published: tuple[PublishedInput, ...]
     counters: tuple[PartitionCounters, ...]
@@ -101,7 +113,7 @@ class JobCounters:
 
     @property
     def items(self) -> int:
-        """How many items are published."""
+        """The number of the job's items that have been stored on the engine so far, in all partitions."""
         return sum(one.fingerprint.items for one in self.published)
 
     @property
@@ -120,9 +132,11 @@ class JobCounters:
         return [partition for partition in range(len(self.counters)) if self.is_unfinished(partition)]
 
     def is_unfinished(self, partition: int) -> bool:
-        """Return whether a partition still has items to run."""
+        """Return whether a partition of the batch job still has items to run."""
         return self.incomplete(partition) > self.counters[partition].dead(self.retrials)
 
     def incomplete(self, partition: int) -> int:
-        """Return how many items of a partition have not succeeded, including failed items."""
+        """Return how many items in a partition of the job have not succeeded: those still to be
+        run, and those that failed.
+        """
         return self.published[partition].fingerprint.items - self.counters[partition].done

@@ -17,10 +17,10 @@ def summarize(
     counters: JobCounters,
     is_given: Callable[[str], bool] | None = None,
 ) -> None:
-    """Add the numbers of the whole job to a summary.
+    """Fill in ``summary`` with the totals of the whole job, across all processes that worked on it.
 
-    Dead letters that are no longer in the input do not count as failures. ``is_given`` returns whether an item is in
-    the input. By default, the notes of the job tell.
+    Items on the dead-letter list do not count as failures if they are no longer in the input. ``is_given(id)`` says
+    whether an item is in the input. If it is None, that is looked up in the job's stored records.
     """
     summary.items = counters.items
     summary.dead = counters.failed
@@ -35,5 +35,7 @@ def summarize(
             elif len(summary.failures) < LISTED:
                 summary.failures.append({**one.to_dict(), **record})
             elif is_given is None and not left_out:
-                break  # all others count as well
+                # Stop early: the summary has no room for more failures, and no item was removed from the input, so the
+                # remaining items cannot change the count either.
+                break
     summary.failed = counters.failed - unlisted + stopped_here

@@ -28,7 +28,11 @@ POLL_MAX_S = 1.0
 
 
 def wait_for_input(given: JobInput, is_interrupted: Callable[[], bool], tell: Callable[[str], None]) -> None:
-    """Wait until the first items of an input have arrived, or until the input has ended."""
+    """Block until the first items of a job's input ``given`` have been read, or the input has ended.
+
+    While many more items keep arriving, wait a little longer. Return early if ``is_interrupted()`` is true. ``tell`` is
+    called with a message for the user if no item comes for a long time.
+    """
     silent_until = monotonic() + SILENT_S
     while not is_interrupted() and not given.wait_for_items(0.2):
         if silent_until < monotonic():
@@ -50,10 +54,10 @@ def wait_for_others(
     wake: ThreadQueue[None],
     is_interrupted: Callable[[], bool],
 ) -> bool:
-    """Wait until another member has joined the job with items, or has begun the job again.
+    """Wait until another process adds items to the batch job or restarts it, and return True.
 
-    ``known`` is the state of the job when it had nothing to do. Return False at the time ``until``, or if this member
-    is interrupted.
+    This polls until the job's state differs from ``known``, the state in which there was nothing to do. Return False if
+    the deadline ``until`` passes, or ``is_interrupted()`` returns true, first.
     """
     delay_s = POLL_MIN_S
     while not is_interrupted():

@@ -32,10 +32,12 @@ LEFT_OUT = "left out, since it failed before and the input no longer has it"
 
 
 class ItemRunner:
-    """Runs the job's command for items in a member's threads, and records the outcomes.
+    """The code that a process's worker threads run: it executes the job's command for each
+    item, and records the outcome.
 
-    All threads share one object. ``tell`` is called with a line of text if an item fails for good, and ``wake`` when
-    the state of the job has to be checked. Without a ``printer``, the command prints to this process's own output.
+    All worker threads share one instance. ``tell`` is called with a message if an item fails permanently, and
+    ``wake`` when the job's state has to be checked. If ``printer`` is None, the command writes directly to
+    this process's own output.
     """
 
     def __init__(
@@ -49,9 +51,9 @@ class ItemRunner:
         wake: Callable[[], None],
         printer: OutputPrinter | None,
     ) -> None:
-        self.is_unused = True  # whether no command was started yet
+        self.is_unused = True  # stays True until the job's command is run for the first time
         self.earlier = EarlierFailures()
-        self.stopped_by: dict[str, int] = {}  # by id: the exit codes of items that failed and stopped the job
+        self.stopped_by: dict[str, int] = {}  # maps the id of each item that stopped the job to its exit code
         self._records = records
         self._command = command
         self._settings = settings
@@ -63,7 +65,9 @@ class ItemRunner:
         self._printer = printer
 
     def work(self) -> None:
-        """Do one task after another, until the member stops."""
+        """Run the loop of a worker thread: load items of the job or run the command for them, until this
+        process stops working on the job.
+        """
         while (task := self._partitions.next_task(self._command.batch, self._command.room)) is not None:
             try:
                 if task.items:
@@ -78,7 +82,8 @@ class ItemRunner:
     def _load(self, part: OwnedPartition) -> None:
         items: list[JobItem] | None = []
         try:
-            # The last owner may have just stopped the job because of a failed item, which would be loaded again.
+            # Before the first load, check whether the job was stopped. The partition's previous owner may just have
+            # stopped it because an item failed, and that item would otherwise be loaded again.
             if part.is_open or not self._is_stopped():
                 items = part.load(self._partitions.state)
         except (StaleToken, LeaseLost):
@@ -97,7 +102,9 @@ class ItemRunner:
         return stopped
 
     def _run(self, task: WorkerTask) -> None:
-        """Run the command for the items of a task. Record the outcome, or plan another try."""
+        """Run the job's command for the items in ``task``. Record the outcome, or schedule a
+        retry if the command failed.
+        """
         part, items, tries = task
         items = [one for one in items if self._is_wanted(part, one, tries)]
         outcome = self._outcome(part, items, tries) if items else None
@@ -115,7 +122,11 @@ class ItemRunner:
                 self._fail(part, one, tries + 1, outcome)
 
     def _is_wanted(self, part: OwnedPartition, item: JobItem, tries: int) -> bool:
-        """Return whether to run an item now. Items that failed in an earlier run may have to wait, or are left out."""
+        """Return whether the job's command should be run for ``item`` now.
+
+        An item that failed in an earlier run of the job may instead be requeued for later, or be skipped
+        and listed as failed again.
+        """
         action = self.earlier.action(item)
         if action is ItemAction.WAIT:
             self._partitions.retry(part, [item], tries, WAIT_S)
@@ -125,7 +136,11 @@ class ItemRunner:
         return action is ItemAction.RUN
 
     def _outcome(self, part: OwnedPartition, items: Sequence[JobItem], tries: int) -> CommandOutcome | None:
-        """Run the command for some items, print its output, and return the outcome; None if it may not start now."""
+        """Run the job's command once for ``items``, print its output, and return the outcome.
+
+        Return None without running it if this process is stopping, or if the items' partition ``part`` is lost or being
+        given up. ``tries`` is the number of earlier attempts.
+        """
         command = RunningCommand(self._command)
         self._partitions.commands[command] = part
         try:
@@ -145,7 +160,9 @@ class ItemRunner:
             del self._partitions.commands[command]
 
     def _lose_output(self, items: Sequence[JobItem], outcome: CommandOutcome) -> None:
-        """Report that items are done, but that their output is unknown. Without ``keep_going``, stop the job."""
+        """Report that the command succeeded for ``items``, but that its output was lost. Stop the job
+        unless ``keep_going`` is set.
+        """
         why = f"CMD has run for {len(items)} items, from {items[0].text!r} on, but {outcome.note}"
         self._tell(why)
         with self._summary_lock:
@@ -154,9 +171,10 @@ class ItemRunner:
             self._stop(why)
 
     def _record(self, part: OwnedPartition, items: Sequence[JobItem], tries: int, outcome: CommandOutcome) -> None:
-        """Record that items are completed.
+        """Store on the engine that these items of a job are completed.
 
-        If this member no longer owns the partition, the items are only counted as refused.
+        If this process no longer owns their partition ``part``, the engine refuses the write, and the items are counted
+        as refused in the summary instead.
         """
         left = len(items)
         try:
@@ -168,13 +186,21 @@ class ItemRunner:
             with self._summary_lock:
                 self._summary.cut += len(outcome.cut)
         except (StaleToken, LeaseLost) as refused:
-            log.info("%d completions of job %s were not recorded: %s", left, self._records.job, refused)
+            log.info(
+                "%d completions of job %s were not recorded, because this process no longer owns the "
+                "partition that the completed items belong to: %s",
+                left,
+                self._records.job,
+                refused,
+            )
             with self._summary_lock:
                 self._summary.refused += left
             self._partitions.discard(part)
 
     def _fail(self, part: OwnedPartition, item: JobItem, tries: int, outcome: CommandOutcome) -> None:
-        """Put an item that failed for good on the dead-letter list. Without ``keep_going``, stop the job instead."""
+        """Handle an item of a batch job that has failed permanently. If ``keep_going`` is set, put it on the job's
+        dead-letter list; otherwise stop the job.
+        """
         why = f"{item.text!r} failed with exit code {outcome.code} after {count(tries, 'try', 'tries')}"
         why += f": {outcome.note}" if outcome.note else ""
         self._tell(why)
@@ -189,14 +215,18 @@ class ItemRunner:
         self._stop(why)
 
     def _list_as_dead(self, part: OwnedPartition, item: JobItem, tries: int, outcome: CommandOutcome) -> None:
-        """Put an item on the dead-letter list, unless this member has lost its partition."""
+        """Put a failed item on the job's dead-letter list, unless this process no longer owns the
+        item's partition ``part``.
+        """
         try:
             part.fail(item, outcome, tries)
         except (StaleToken, LeaseLost):
             self._partitions.discard(part)
 
     def _stop(self, why: str) -> None:
-        """Start no more items here. The member then stops the whole job."""
+        """Mark the job as failed for the reason ``why``, and start no more items in this process. The main thread then
+        stops the job in all other processes.
+        """
         with self._summary_lock:
             self._summary.why = self._summary.why or why
             self._summary.status = "failed"

@@ -25,7 +25,9 @@ PACE_S = 0.01
 
 
 class LeaderCommandOutcome(NamedTuple):
-    """How a run of the command ended: why, with which exit code, and whether by itself."""
+    """How one run of the leader's command ended: the reason, the exit code, and whether it exited by itself
+    rather than being stopped.
+    """
 
     why: str
     code: int
@@ -33,7 +35,9 @@ class LeaderCommandOutcome(NamedTuple):
 
 
 class LeaderCommand:
-    """The command that the leader runs. Each call of `run` starts it once."""
+    """The user's command that `holdfast lead` runs while this process is the elected leader. Each
+    call of `run` starts it once.
+    """
 
     def __init__(
         self,
@@ -56,14 +60,17 @@ class LeaderCommand:
         self._not_ours: set[int] = set()  # child processes that existed before the command was started
 
     def adopt_orphans(self) -> None:
-        """Become the parent of processes that the command leaves behind, to be able to end them."""
+        """Make this process the parent of any processes that the leader's command leaves
+        behind, so that it can end them.
+        """
         self._not_ours = children()
         adopt_orphans()
 
     def reap_ended(self, *but: int) -> None:
-        """Collect the exit status of ended processes that the command left behind.
+        """Reap the processes that the supervised command left behind and that have since exited, so that
+        they do not remain as zombies.
 
-        The process ids in ``but`` are left out, since other code waits for them.
+        The process ids in ``but`` are skipped, since other code waits for them.
         """
         if self.signals.has_child_ended():
             reap({*but, *self._not_ours})
@@ -76,9 +83,11 @@ class LeaderCommand:
         return reap(self._not_ours)
 
     def run(self, term: LeadershipTerm) -> LeaderCommandOutcome:
-        """Run the command, and return when it and all processes that it started have ended.
+        """Run the leader's command during one ``term`` of leadership, until it and all processes
+        that it started have ended.
 
-        If the lease is about to end, the processes are ended before that. Raises `CannotStart`.
+        If the leader's lease is about to expire, the processes are terminated before it does. Raises `CannotStart` if
+        the command cannot be started.
         """
         self.inbox.clear()
         child = ChildProcess(
@@ -86,7 +95,8 @@ class LeaderCommand:
             self._environment(term),
             self._client,
             inherits=self.inbox.inherits,
-            # A process may ignore SIGTERM, and another machine will start the command soon.
+            # If this process is killed, a new leader will soon start the same command elsewhere. So the orphaned child
+            # gets SIGKILL, which unlike SIGTERM it cannot ignore.
             orphan_signal=signal.SIGKILL,
         )
         running = _LeaderProcess(self, child, term)
@@ -109,7 +119,7 @@ class LeaderCommand:
 
 
 class _LeaderProcess:
-    """One run of the leader's command, supervised by the main thread."""
+    """One execution of the command that `holdfast lead` runs while it is the leader. The main thread supervises it."""
 
     def __init__(self, command: LeaderCommand, child: ChildProcess, term: LeadershipTerm) -> None:
         policy = command.policy
@@ -123,7 +133,8 @@ class _LeaderProcess:
         self._alive_by = math.inf
         self._kill_at = math.inf
         self._killed = False
-        self._terminated: set[int] = set()  # orphans that got SIGTERM
+        # These are the ids of the processes that the command left behind and that have already been sent SIGTERM.
+        self._terminated: set[int] = set()
 
     def begin(self) -> None:
         self._command.tell(f"CMD started (pid {self._child.pid})")
@@ -134,9 +145,9 @@ class _LeaderProcess:
         self._term.note("starting" if waits else "running", "CMD started", serves=not waits)
 
     def supervise(self) -> None:
-        """Wait until the command and all processes that it started have ended.
+        """Wait until the leader's command and all processes that it started have ended.
 
-        The processes are stopped early if the lease or the restart policy requires that.
+        Stop them early if the lease on the leadership or the restart policy requires it.
         """
         command, child = self._command, self._child
         while True:
@@ -199,7 +210,9 @@ class _LeaderProcess:
         return not running and not self._child.left_behind()
 
     def _next(self, ended: bool, now: float) -> float:
-        """Return when the command has to be checked again, on the monotonic clock."""
+        """Return the monotonic time at which the leader's child process has to be checked next. ``ended``
+        says whether it has exited.
+        """
         if ended or self._killed:
             return now + PACE_S
         term = self._term
@@ -219,7 +232,8 @@ class _LeaderProcess:
                 command.manager.tell(status=f"leading, token {self._term.token}, CMD pid {self._child.pid}: {value}")
 
     def _on_ready(self) -> None:
-        self._command.manager.tell("READY=1", serves=True)  # READY=1 also ends a reload
+        # Send this to the service manager every time, because READY=1 also tells it that a reload has finished.
+        self._command.manager.tell("READY=1", serves=True)
         if self._ready:
             return
         self._ready = True

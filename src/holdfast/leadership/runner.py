@@ -51,8 +51,11 @@ class LeaderRunner:
         state_file: str | None = None,
     ) -> None:
         if os.name != "posix":
-            raise Unsupported("lead needs a system with POSIX signals, to stop CMD if the lease is lost")
-        # The command has to end before the lease does, so `why_not` decides when to end the command.
+            raise Unsupported(
+                "holdfast lead needs a system with POSIX signals, to stop the command if the leader's lease is lost"
+            )
+        # Keep the leader's lease until it expires, even if a renewal fails. The command must stop before the lease
+        # ends, and `LeadershipTerm.why_not` decides when to stop it.
         self._election = client.election(name, ttl_s, on_unsure="keep_until_deadline")
         self._ttl_s = ttl_of(client.capabilities, ttl_s)
         self._signals = SignalHandler()
@@ -66,11 +69,12 @@ class LeaderRunner:
         self._failures: deque[float] = deque()
 
     def run(self) -> int:
-        """Lead again and again until a signal stops this process, and return the exit code.
+        """Campaign for leadership and run the command whenever elected, until a signal stops this
+        process. Return the exit code.
 
-        The code is 0 after SIGTERM, and 128 + n after another signal n. If the policy has ``once``, this also returns
-        when the command ends, with the command's exit code. Raises `CannotStart`, and `Unavailable` if the engine
-        cannot be reached at the start.
+        The code is 0 after SIGTERM, and 128 + n after another signal n. If the restart policy has ``once``, this also
+        returns when the command ends, with the command's exit code. Raises `CannotStart` if the command cannot be
+        started, and `Unavailable` if the engine cannot be reached at the start.
         """
         self._client.ping()
         self._command.adopt_orphans()
@@ -91,17 +95,19 @@ class LeaderRunner:
                     self._state.remove()
 
     def _renews(self) -> bool:
-        """Return whether the background thread still renews the leases in time."""
+        """Return whether the thread that renews this client's leases is keeping up, so that
+        no renewal is long overdue.
+        """
         session = self._client.session
         due = min((claim_state.due for claim_state in list(session.claim_states.values())), default=math.inf)
         return session.runtime.now() - due < session.patience_s + 1.0
 
-    # -- one time as the leader
+    # The following methods cover one term as the leader, from the election until the leadership ends.
 
     def _lead_once(self) -> int | None:
-        """Wait until this process leads, and lead until the leadership ends.
+        """Wait until this process is elected, and run the user's command until its leadership ends.
 
-        Return an exit code if the process has to end as well.
+        Returns an exit code if this process must exit as well, and None otherwise.
         """
         term = self._campaign()
         if term is None:
@@ -124,7 +130,9 @@ class LeaderRunner:
         return code
 
     def _campaign(self) -> LeadershipTerm | None:
-        """Wait until this process leads. Return its term as the leader, or None after an error."""
+        """Stand for election, and wait until this process is the leader. Return the object that tracks its term of
+        leadership, or None after an error.
+        """
         try:
             with self._signals.interrupting():
                 ahead = self._election.leader()
@@ -140,7 +148,9 @@ class LeaderRunner:
         return LeadershipTerm(leadership, self._policy, self._signals, self._ttl_s)
 
     def _holds_off(self, term: LeadershipTerm) -> bool:
-        """Wait for ``hold_off_s`` seconds if the last leader died. Return whether this process still leads."""
+        """If the previous leader died without resigning, wait ``hold_off_s`` seconds, since its command may still be
+        running. Return whether this process is still the leader.
+        """
         if self._policy.hold_off_s and term.silent:
             self._tell(f"{term.silent} led before and did not resign: holding off for {self._policy.hold_off_s:g} s")
             term.note("holding off", "holding off")
@@ -149,7 +159,8 @@ class LeaderRunner:
 
     def _give_up(self, term: LeadershipTerm, *, silently: bool) -> None:
         lost = term.is_lost
-        # With ``silently``, the next leader waits, because this leader's command may still be running.
+        # With ``silently``, the resignation is not recorded, so the next leader delays its command as it does after a
+        # crash. This is needed while the command of an earlier, crashed leader may still be running.
         term.resign(silently=silently)
         self._tell(f"lost the lead of {self._name}" if lost else f"resigned from {self._name}")
 
@@ -159,24 +170,28 @@ class LeaderRunner:
         self._stay_out(self._policy.sit_out_s)
 
     def _stay_out(self, duration_s: float) -> None:
-        """Do not stand by for ``duration_s`` seconds."""
+        """Stay out of the election for ``duration_s`` seconds, so that this process does not
+        become the leader in that time.
+        """
         if duration_s:
             self._tell(f"standing by again in {duration_s:g} s")
             self._manager.tell(status=f"sitting out for {duration_s:g} s")
             self._pause(duration_s)
         self._signals.raise_if_stopped()
 
-    # -- CMD, again and again
+    # The following methods run the user's command (CMD) while this process leads, and restart it after failures.
 
     def _keep_running(self, term: LeadershipTerm) -> int | None:
-        """Run the command, again after each failure, as long as the policy allows it.
+        """Run the user's command during one term as leader, and restart it after failures as often as
+        the restart policy allows.
 
-        Return an exit code if the process has to end with the command.
+        Return an exit code if `holdfast lead` itself should exit now that the command has ended, or else None.
         """
         while True:
             ended = self._command.run(term)
             if self._policy.once and not self._signals.stopping:
-                # A command that was told to end may exit with 0, although its work is not done.
+                # A command that this process stopped may exit with 0 although its work is not
+                # done, so report 1 in that case.
                 return ended.code if ended.by_itself else ended.code or 1
             if term.why_not():
                 return None
@@ -201,7 +216,9 @@ class LeaderRunner:
         return len(self._failures)
 
     def _pause(self, delay_s: float, term: LeadershipTerm | None = None) -> None:
-        """Sleep for ``delay_s``. Return earlier if the process has to stop, or if ``term`` ends."""
+        """Sleep for ``delay_s`` seconds. Return early if this process is told to stop, or if ``term``, its current
+        term as leader, has to end.
+        """
         until = monotonic() + delay_s
         while not self._signals.stopping and (now := monotonic()) < until:
             self._command.reap_ended()

@@ -29,10 +29,11 @@ OURS = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")
 
 
 class NotifySocket:
-    """Receives status messages from the command, through a socket or a pipe.
+    """A receiver of systemd-style status messages (sd_notify) that a supervised command sends
+    through a socket or a pipe.
 
-    ``environment`` and ``inherits`` are passed to the command. Create this object before many files are open, since
-    some shells accept only file descriptors of one digit.
+    Start the command with the variables in ``environment`` and the file descriptors in ``inherits``. Create this object
+    before many files are open, since some shells accept only single-digit file descriptors.
     """
 
     def __init__(self) -> None:
@@ -53,7 +54,9 @@ class NotifySocket:
 
     @property
     def inherits(self) -> tuple[int, ...]:
-        """The file descriptors that the command inherits."""
+        """The file descriptors that the supervised command must inherit: the write end of the
+        pipe for its status messages.
+        """
         return (self._writer,)
 
     @property
@@ -62,7 +65,9 @@ class NotifySocket:
         return [self._reader] if self._socket is None else [self._reader, self._socket.fileno()]
 
     def read(self) -> list[tuple[str, str]]:
-        """Return the messages that arrived, as pairs of key and value."""
+        """Return the sd_notify status messages (such as ``READY=1``) that the command has sent since the last
+        call, as (key, value) pairs.
+        """
         return [_assignment(line) for message in self._messages() for line in message.split(b"\n") if b"=" in line]
 
     def _messages(self) -> Iterator[bytes]:
@@ -77,7 +82,9 @@ class NotifySocket:
             yield whole
 
     def clear(self) -> None:
-        """Discard messages of an earlier run of the command."""
+        """Discard any unread status messages, such as READY=1, that an earlier run of the
+        supervised command has sent.
+        """
         for _ in range(AT_ONCE):
             if not any(True for _ in self._messages()):
                 break
@@ -98,9 +105,9 @@ def _assignment(line: bytes) -> tuple[str, str]:
 
 
 class ServiceManager:
-    """Sends status messages to the service manager of this process, and to a state file.
+    """A reporter of this process's status to its service manager (such as systemd), and to an optional state file.
 
-    Does nothing without a service manager and a state file.
+    It does nothing if there is neither a service manager nor a state file.
     """
 
     def __init__(self, state: StateFile | None = None) -> None:
@@ -110,7 +117,11 @@ class ServiceManager:
             self._address = "\0" + self._address[1:]
 
     def tell(self, *assignments: str, **state: Any) -> None:
-        """Send ``assignments`` (like READY=1) to the service manager, and write ``state`` to the state file."""
+        """Report this process's status to the service manager (systemd) and to health probes.
+
+        ``assignments`` are sd_notify messages for the service manager, such as READY=1. The keyword arguments are
+        written to the state file that health probes read.
+        """
         if self._state is not None:
             self._state.say(**state)
         if "status" in state:
@@ -126,7 +137,9 @@ class ServiceManager:
 
     @property
     def watchdog_s(self) -> float | None:
-        """The longest time between two WATCHDOG=1 messages, in seconds; None without a watchdog."""
+        """The longest interval, in seconds, that systemd's watchdog allows between two WATCHDOG=1 messages from this
+        process, or None if there is no watchdog.
+        """
         if os.environ.get("WATCHDOG_PID", str(os.getpid())) != str(os.getpid()):
             return None
         microseconds = os.environ.get("WATCHDOG_USEC", "")
@@ -134,7 +147,9 @@ class ServiceManager:
 
     @contextlib.contextmanager
     def pinged_while(self, is_well: Callable[[], bool]) -> Generator[None]:
-        """Send WATCHDOG=1 regularly inside the block, as long as ``is_well`` returns True."""
+        """Send the systemd watchdog message ``WATCHDOG=1`` periodically during the ``with`` block, as long as
+        ``is_well()`` returns True.
+        """
         every_s = min((self.watchdog_s or math.inf) / 3, math.inf if self._state is None else BEAT_S)
         done = threading.Event()
         if every_s < math.inf:

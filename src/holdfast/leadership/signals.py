@@ -23,7 +23,10 @@ class StopRequested(BaseException):
 
 
 class SignalHandler:
-    """Handles the signals of this process. The main thread sleeps in `wait`; any thread can `wake` it."""
+    """The POSIX signal handling of `holdfast lead`.
+
+    The main thread sleeps in `wait` until a signal arrives or another thread calls `wake`.
+    """
 
     def __init__(self) -> None:
         self.stopped_by: int | None = None
@@ -36,7 +39,7 @@ class SignalHandler:
 
     @contextlib.contextmanager
     def handled(self) -> Generator[None]:
-        """Handle the signals to this process in this ``with`` block."""
+        """Install this object's handlers for POSIX signals, such as SIGTERM, for the duration of the ``with`` block."""
         self._reader, self._writer = os.pipe()
         for end in (self._reader, self._writer):
             os.set_blocking(end, False)
@@ -64,14 +67,15 @@ class SignalHandler:
 
     @property
     def stopping(self) -> str:
-        """Why this process has to stop; an empty string if it does not."""
+        """A message that names the OS signal that told this process to stop, or an empty string if none has."""
         return "" if self.stopped_by is None else f"stopping on {name_of(self.stopped_by)}"
 
     def has_child_ended(self) -> bool:
         """Return whether a child process ended since the last call."""
         if not self._child_ended:
             return False
-        # This is reset before the children are checked, so that no later end is missed.
+        # Clear the flag before the caller reaps the child processes, so that a child that exits meanwhile sets
+        # it again and is not missed.
         self._child_ended = False
         return True
 

@@ -23,10 +23,10 @@ SILENT_S = 30.0
 
 
 class LeaderState(NamedTuple):
-    """The state of a `holdfast lead` process.
+    """The state of a `holdfast lead` process, as written to a file for health probes.
 
-    ``status`` is a text for people. ``stands_by`` is whether the process waits to become the leader, and ``serves``
-    whether its command is in service.
+    ``status`` is a human-readable description. ``stands_by`` is whether the process is waiting to become the leader,
+    and ``serves`` is whether the command that it runs as the leader has started and is ready.
     """
 
     status: str = "starting"
@@ -35,10 +35,10 @@ class LeaderState(NamedTuple):
 
 
 class StateFile:
-    """A file with the state of a `holdfast lead` process.
+    """A file in which a `holdfast lead` process publishes its state for external health probes.
 
-    It is written at each change, and regularly as a sign of life. ``ttl_s`` is the length of the leader's lease. Raises
-    `Misuse` if the file cannot be written at the start.
+    The file is rewritten at each change of state, and periodically as a heartbeat. ``ttl_s`` is the length of the
+    leader's lease. The constructor raises `Misuse` if the file cannot be written.
     """
 
     def __init__(self, path: str, ttl_s: float) -> None:
@@ -54,9 +54,12 @@ class StateFile:
             raise Misuse(f"the state file {path} cannot be written: {error.strerror}") from error
 
     def say(self, **changes: Any) -> None:
-        """Change some fields of the state, and write the state file."""
+        """Publish a change in the state of this `holdfast lead` process, by rewriting the file that health probes read.
+        The keyword arguments are the fields to change.
+        """
         with self._lock, contextlib.suppress(OSError):
-            # If the disk is full, `holdfast probe` finds an old file.
+            # Write errors, such as a full disk, are ignored. The health check `holdfast probe`
+            # then finds an outdated file.
             self._state = self._state._replace(**changes)
             if not self._removed:
                 self._write()
@@ -102,5 +105,9 @@ def probe(path: str, wanted: Wanted) -> tuple[bool, str]:
 
 
 def _has_ended(pid: int, start: str | None, space: int | None) -> bool:
-    """Return whether a process has surely ended. ``start`` and ``space`` are what it knew about itself."""
+    """Return whether the process ``pid`` has certainly ended.
+
+    ``start`` and ``space`` are the start time and the PID namespace that the process recorded for itself. They guard
+    against pids that were reused or belong to another container.
+    """
     return space is not None and space == process_space() and process_start(pid) != start

@@ -19,7 +19,9 @@ CLOSING_S = 1.0
 
 
 class LeadershipTerm:
-    """One period in which this process leads. It says whether the command may run."""
+    """One term of this process as the leader in `holdfast lead`. It tracks whether the
+    supervised command may still run.
+    """
 
     def __init__(self, leadership: Leadership, policy: RestartPolicy, signals: SignalHandler, ttl_s: float) -> None:
         self.look_s = min(LOOK_S, ttl_s / 10)
@@ -35,7 +37,7 @@ class LeadershipTerm:
         self._serves = False
         self._noted = threading.Event()
         self._closing = False
-        # A separate thread writes the record, because the engine may not answer.
+        # A separate thread publishes the leader's status, because that write blocks if the engine does not answer.
         self._writer = threading.Thread(target=self._write, name="holdfast-lead-record", daemon=True)
         self._writer.start()
         leadership.on_lost(signals.wake)
@@ -63,11 +65,13 @@ class LeadershipTerm:
 
     @property
     def left_s(self) -> float:
-        """How many seconds the command may still run if the lease is not renewed again."""
+        """How many more seconds the leader's command may run if the lease on the leadership is not renewed again."""
         return self._leadership.remaining_s - self.margin_s
 
     def why_not(self) -> str:
-        """Return why the command must not run; an empty string if it may."""
+        """Return the reason why this leader must not run its command now, such as a lost lease. Return
+        an empty string if it may.
+        """
         if self._signals.stopping:
             return self._signals.stopping
         if self.request is not None:
@@ -82,10 +86,10 @@ class LeadershipTerm:
         return ""
 
     def note(self, state: str, step: str, *, serves: bool = False) -> None:
-        """Publish the leader's ``state``, such as "running", for other processes.
+        """Publish the leader's ``state``, such as "running", so that other processes can see it.
 
-        Until the leader's command is ready, ``step`` is also added to the record of how this leader took over.
-        ``serves`` says that the command is ready now.
+        Until the leader's command is ready, the text ``step`` is also appended to the stored history of this failover.
+        Pass ``serves=True`` once the command is ready.
         """
         self._leadership.note("" if self._serves else step, state=state)
         self._serves = self._serves or serves

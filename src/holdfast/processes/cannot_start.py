@@ -20,7 +20,9 @@ class CannotStart(HoldfastError):
 
 
 def _explain(command: str, program: str | None, error: OSError) -> str:
-    """Return why a command cannot be started. ``program`` is the file that it names, or None if there is none."""
+    """Return a message that explains why starting ``command`` failed with ``error``. ``program`` is the path of the
+    command's executable, or None if none was found.
+    """
     if error.errno == errno.ENOEXEC:
         return f"{error.strerror}: a script needs a first line such as #!/bin/sh"
     if not isinstance(error, FileNotFoundError):

@@ -40,10 +40,12 @@ class ChildProcess:
         inherits: Sequence[int] = (),
         orphan_signal: int = signal.SIGTERM,
     ) -> None:
-        # The child inherits the SQLite engine's file lock, so the client's locks stay held while the child is alive.
+        # With the SQLite engine, a file lock shows other clients that this one is alive. The child inherits its
+        # descriptor, so the client's locks stay held for as long as the child lives.
         lifeline = client.session.runtime.link.lifeline
         copies = () if lifeline is None else (os.dup(lifeline),)
-        # This is prepared before the fork, because a forked child should do little.
+        # The `preexec_fn` is built before the fork, so that the child has as little as possible
+        # to do between fork and exec.
         before_exec = _die_with_parent(orphan_signal)
         self._grouped = terminal_group() is None
         try:
@@ -65,9 +67,9 @@ class ChildProcess:
         return self.process.pid
 
     def wait(self) -> int:
-        """Wait until the command itself has ended, and return its exit code as `subprocess` does.
+        """Wait until the command's main process has ended, and return its exit code as `subprocess` does.
 
-        As process 1 of a container, this process is the parent of all orphans. Their exit status is collected, too.
+        If this process is PID 1 in a container, it inherits all orphaned processes, and reaps them while it waits.
         """
         if sys.platform == "linux":
             with contextlib.suppress(ChildProcessError):  # a program that ignores SIGCHLD has no children to wait for
@@ -77,7 +79,8 @@ class ChildProcess:
 
     def send(self, signum: int) -> None:
         """Send a signal to the command itself, but not to processes that it started."""
-        # `Popen.send_signal` would collect the exit status of a command that has ended, for which `wait` waits.
+        # Avoid `Popen.send_signal`: if the command has ended, it would reap the process and take away the exit status
+        # that `wait` is waiting for.
         if self.process.returncode is None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self.pid, signum)
@@ -96,7 +99,8 @@ class ChildProcess:
             self.send(signum)
             return self.process.returncode is None
         if self.process.returncode is not None:
-            # Signals would still find orphans whose exit status nobody has collected.
+            # Reap the group's zombie processes first. Otherwise sending the signal would succeed, and the group
+            # would seem to be still running.
             with contextlib.suppress(ChildProcessError):
                 while os.waitpid(-self.pid, os.WNOHANG)[0]:
                     pass
@@ -111,7 +115,8 @@ def shell_code(returncode: int) -> int:
 def send_to_group(group: int, signum: int) -> bool:
     """Send a signal to a process group. Return False if no process is left in it."""
     try:
-        with contextlib.suppress(PermissionError):  # the remaining processes run as another user
+        # PermissionError means that the group still has processes, but they run as another user.
+        with contextlib.suppress(PermissionError):
             os.killpg(group, signum)
     except ProcessLookupError:
         return False
@@ -119,9 +124,10 @@ def send_to_group(group: int, signum: int) -> bool:
 
 
 def end_processes(send: Callable[[int], bool], grace_s: float) -> None:
-    """Send SIGTERM to processes, and SIGKILL if one of them still runs after ``grace_s`` seconds.
+    """Send SIGTERM to a set of processes, and then SIGKILL if any of them is still running after ``grace_s`` seconds.
 
-    ``send`` sends a signal to all of them, and returns False if none is left. Signal 0 only asks for that.
+    ``send(signum)`` must send a signal to all of them, and return False if none is left. It is called with signal 0 to
+    check whether any are still running.
     """
     until = monotonic() + grace_s
     is_running = send(signal.SIGTERM)
@@ -160,7 +166,7 @@ def _die_with_parent(signum: int) -> Callable[[], None] | None:
     return in_child
 
 
-# -- orphans: processes that the command started and left behind
+# The following functions deal with orphans: processes that the command started and left running.
 
 
 def adopt_orphans() -> None:

@@ -11,13 +11,15 @@ FIRST_ENVIRONMENT = Path("/proc/self/environ")
 
 
 def environment_for_command() -> dict[str, str]:
-    """Return the environment for a command that this process starts.
+    """Return the environment variables for a command that this process starts.
 
-    This is the environment of this process, with the locale that it was started with. If no locale is set, as under
-    cron, Python sets LC_CTYPE to C.UTF-8 for itself, and text in other encodings is binary data for ``grep`` then.
+    They are those of this process, with LC_CTYPE restored to its value at startup. If no locale is set, as under cron,
+    Python sets LC_CTYPE to C.UTF-8 for itself. If a command such as ``grep`` inherited that, it would treat text in
+    other encodings as binary data.
     """
     environment = {**os.environ}
-    # Python sets one of these values, and only if LC_ALL is not set.
+    # When Python replaces the C locale at startup, it sets LC_CTYPE to one of these values. It does so
+    # only if LC_ALL is not set.
     if environment.get("LC_CTYPE") in ("C.UTF-8", "C.utf8", "UTF-8") and not environment.get("LC_ALL"):
         first = _first_ctype()
         if first is None:
@@ -32,7 +34,8 @@ def _first_ctype() -> str | None:
     """Return the value of LC_CTYPE when this process was started, or None if it was not set."""
     try:
         variables = FIRST_ENVIRONMENT.read_bytes().split(b"\0")
-    except OSError:  # without /proc, nobody knows whether Python set it
+    except OSError:
+        # Without /proc, there is no way to tell whether LC_CTYPE was inherited or set by Python at startup.
         return os.environ["LC_CTYPE"]
     found = [value for name, _, value in (variable.partition(b"=") for variable in variables) if name == b"LC_CTYPE"]
     return os.fsdecode(found[0]) if found else None

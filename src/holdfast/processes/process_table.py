@@ -10,7 +10,10 @@ from typing import NamedTuple
 
 
 class ProcessState(NamedTuple):
-    """What Linux says about a process. No later process with the same ``pid`` has the same ``start``."""
+    """The status of a process, as Linux reports it in /proc.
+
+    ``start`` is its start time, which tells it apart from any later process that reuses the same ``pid``.
+    """
 
     pid: int
     state: str
@@ -63,9 +66,10 @@ def ancestors() -> list[int]:
 
 
 def process_start(pid: int) -> str | None:
-    """Return a text that no later process with the id ``pid`` has; an empty one if no such process runs.
+    """Return the start time of the process ``pid`` as a string, which tells it apart from later processes that reuse
+    the id. Return an empty string if no such process runs.
 
-    Return None where the system does not tell, which only Linux does.
+    Return None on systems other than Linux, which do not provide this information.
     """
     if not os.path.exists("/proc/self/stat"):
         return None
@@ -74,7 +78,7 @@ def process_start(pid: int) -> str | None:
 
 
 def process_space() -> int | None:
-    """Return the id of the namespace in which this process has its process id; None if the system does not tell."""
+    """Return the id of this process's Linux PID namespace, or None if the system does not report one."""
     try:
         return os.stat("/proc/self/ns/pid").st_ino
     except OSError:

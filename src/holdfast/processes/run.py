@@ -41,14 +41,14 @@ def run(
 ) -> int:
     """Run ``command`` while holding the lock ``name``, and return the command's exit code.
 
-    At most ``holders`` commands hold the lock at a time; any number if it is None. ``tell`` is called with a line of
-    text if the command has to wait, and if it leaves processes behind.
+    At most ``holders`` commands hold the lock at a time; None means no limit. ``tell`` is called with a message for the
+    user if the command has to wait for the lock, and if it leaves processes behind.
 
-    The environment variable HOLDFAST_TOKEN has the fencing token. Signals are forwarded to the command. If it was asked
-    to end, the processes that it leaves behind get SIGTERM, and SIGKILL after ``grace_s`` seconds, before the lock is
-    released. If the lease is lost, the command itself gets these signals, too. Raises `AcquireTimeout`, `LeaseLost` or
-    `CannotStart`, and releases the lock in each case. A signal that arrives while this process waits for the lock ends
-    the process with exit code 128 + the signal's number.
+    The command finds the fencing token in the environment variable HOLDFAST_TOKEN. Signals are forwarded to the
+    command. If a signal asked it to end, any processes that it leaves behind get SIGTERM, and SIGKILL after ``grace_s``
+    seconds, before the lock is released. If the lease is lost, the command itself gets these two signals, too. Raises
+    `AcquireTimeout`, `LeaseLost` or `CannotStart`, and releases the lock in each case. A signal that arrives while this
+    process waits for the lock ends the process with exit code 128 + the signal's number.
     """
     if os.name != "posix":
         raise Unsupported("run needs a system with POSIX signals, to stop CMD if the lease is lost")
@@ -85,15 +85,22 @@ class _Signals:
         """Whether a signal was forwarded that usually ends a command."""
 
         self._child: ChildProcess | None = None
-        self._pending: list[int] | None = None  # signals that arrived while the command was being started
+        # OS signals received while the child process was starting, to forward later.
+        self._pending: list[int] | None = None
         self._ended_by: int | None = None
-        self._insist_at = math.inf  # from when on another signal ends this process without leaving the queue
+        # From this time on, a second signal ends the process at once, without waiting for it to leave the lock's queue.
+        self._insist_at = math.inf
         self._handling = contextlib.ExitStack()
 
     def wait_for_child(self) -> None:
-        """Collect signals for the command from now on. End this process if a signal arrived before."""
+        """Start queueing POSIX signals, to be forwarded to the child process once it runs.
+
+        If a signal has already arrived while this process waited for the lock, exit instead.
+        """
         self._pending = []
-        if self._ended_by is not None:  # Python ignores an exception that a handler raises within a finalizer
+        if self._ended_by is not None:
+            # The signal handler has already tried to exit, but Python ignores its exception if
+            # it ran inside a finalizer.
             sys.exit(128 + self._ended_by)
 
     def forward_to(self, child: ChildProcess) -> None:
@@ -107,7 +114,8 @@ class _Signals:
 
     def _handle(self, signum: int, frame: object) -> None:
         if self._child is not None:
-            # The terminal has already sent such a signal to the command, because both are in the foreground group.
+            # Do not forward a signal that comes from the terminal, such as Ctrl-C, while this process is in the
+            # foreground process group: the command is in that group too, and has already received it.
             if signum not in FROM_TERMINAL or terminal_group() != os.getpgrp():
                 self._forward(signum, self._child)
         elif self._pending is not None:

@@ -32,20 +32,26 @@ UNCOUNTED = 1 << 14
 
 
 class HeldLock(NamedTuple):
-    """The lease of a command, and the fencing token that the command gets."""
+    """A lock acquired by ``holdfast run``: its lease, and the fencing token to pass to the
+    command that runs under it.
+    """
 
     lease: Lease
     token: int
 
 
 class RunLock:
-    """A lock that at most ``holders`` commands hold at a time; any number if it is None.
+    """The lock that ``holdfast run`` holds while it runs a command. Up to ``holders`` commands can hold it at a
+    time; None means no limit.
 
-    A command that runs alone holds ``lock:NAME``, as programs do by `Client.lock`. Others hold a share of
-    ``shared:NAME``, and join it while they have ``lock:NAME``. So a command that has ``lock:NAME`` waits only until the
-    present shares are released, and nobody can overtake it. All tokens are those of ``lock:NAME``.
+    It consists of two locks. ``lock:NAME`` is the exclusive lock that programs get from `Client.lock`, and all fencing
+    tokens come from it. ``shared:NAME`` can have several holders.
 
-    ``tell`` is called with a line of text if this command has to wait.
+    A command that runs alongside others holds ``shared:NAME``, and takes ``lock:NAME`` only while it acquires that. A
+    command that runs alone keeps ``lock:NAME``, and waits for the current holders of ``shared:NAME`` to finish. So no
+    later command can overtake it.
+
+    ``tell`` is called with a message for the user if this command has to wait.
     """
 
     def __init__(
@@ -61,7 +67,10 @@ class RunLock:
         if holders is not None and not 1 <= holders <= MOST_HOLDERS:
             raise Misuse(f"a lock has from 1 to {MOST_HOLDERS:,} holders, not {holders}")
         if holders != 1 and not engine.weighted:
-            raise Unsupported(f"the {engine.engine} engine has locks for one holder at a time only")
+            raise Unsupported(
+                f"the {engine.engine} engine has locks for one holder at a time only: use another engine to share "
+                "a lock among several commands"
+            )
         ttl_s = lock_options.ttl_of(engine, ttl_s)
         self._client = client
         self._tell = tell
@@ -83,10 +92,14 @@ class RunLock:
                 return held
 
     def _take_alone(self, until: float) -> HeldLock | None:
-        """Acquire the lock, and wait until nobody shares it. Return None if the lock was lost meanwhile."""
+        """Acquire the lock in exclusive mode, and wait until all commands that hold it in shared mode have finished.
+
+        Returns None if the lock was lost during that wait.
+        """
         share = self._share
         if share is not None and monotonic() >= until and self._claims(share.turnstile):
-            # Do not take the lock for a moment, since another command that must not wait would find it taken.
+            # Others hold the lock in shared mode, and there is no time left to wait for them. Fail without acquiring
+            # the lock even briefly, since that could make another non-waiting command fail too.
             raise self._not_acquired()
         lease = self._take(self._lock, until)
         try:
@@ -99,7 +112,11 @@ class RunLock:
         return HeldLock(lease, lease.token) if lease.is_held else None
 
     def _join(self, until: float) -> HeldLock | None:
-        """Acquire a share of the lock. Return None if another command may run alone by now."""
+        """Acquire the lock in shared mode, waiting at most until the time ``until``.
+
+        The exclusive lock is taken first, and released once the shared one is held. Return None if the exclusive lock
+        was lost in between, since another command may then have exclusive access.
+        """
         assert self._share is not None
         lease = self._take(self._lock, until)
         try:
@@ -113,7 +130,9 @@ class RunLock:
                 lease.release()
 
     def _take(self, spec: LockSpec, until: float) -> Lease:
-        """Acquire a lock. If it is not free, tell who holds it, and wait until the time ``until``."""
+        """Acquire the lock ``spec``. If it is busy, tell the user who holds it, and wait for
+        it until the time ``until``.
+        """
         lock = Lock(self._client, spec)
         lease = lock.try_acquire()
         if lease is not None:
@@ -124,8 +143,9 @@ class RunLock:
         if left_s > 0:
             if left_s == math.inf and self._started_us():
                 raise Misuse(
-                    f"{self._lock.turnstile.address} is held by a holdfast run that started this one, so waiting would "
-                    "never end: use another name, or run the command without holdfast"
+                    f"{self._lock.turnstile.address} is held by a holdfast run that started this one (an "
+                    "ancestor process), so waiting for it would deadlock: use another lock name, or run the "
+                    "inner command without holdfast"
                 )
             if holders := self._holders():
                 self._tell(f"waiting for {self._lock.turnstile.address}, held by {holders}")
@@ -134,23 +154,29 @@ class RunLock:
         raise self._not_acquired()
 
     def _started_us(self) -> bool:
-        """Return whether this process was started by the command of a `holdfast run` that holds the lock."""
+        """Return whether this process is a descendant of the `holdfast run` process that currently holds this lock."""
         turnstile = self._lock.turnstile
         if os.environ.get("HOLDFAST_NAME") != turnstile.name:
             return False
         token, host = os.environ.get("HOLDFAST_TOKEN"), socket.gethostname()
         owners = {claim.owner for claim in self._claims(turnstile) if claim.admitted and str(claim.token) == token}
-        # A leader's command has a token and a name, too. They may be the same as those of a lock.
+        # Also check that the holder is an ancestor of this process, because `holdfast lead` sets the same environment
+        # variables, possibly to the same values.
         return not owners.isdisjoint(f"{host}:{pid}" for pid in ancestors())
 
     def _others_join(self) -> bool:
-        """Return whether the lock is taken only by commands that are joining, and do not have to wait for a share."""
+        """Return whether the lock is only briefly busy, because other commands are in the middle of
+        acquiring it in shared mode.
+
+        Such a command holds the exclusive lock just until it has obtained shared access. The result is False if any of
+        them has to wait for that access.
+        """
         assert self._share is not None
         return all(claim.payload == JOINING for claim in self._claims(self._lock.turnstile)) and all(
             claim.admitted for claim in self._claims(self._share.turnstile)
         )
 
-    # -- messages
+    # The following methods build the messages for the user.
 
     def _not_acquired(self) -> AcquireTimeout:
         holders = self._holders()

@@ -14,7 +14,10 @@ from .partitions import PartitionsStatus
 
 
 def document(view: Overview, everything: bool = False) -> dict[str, Any]:
-    """Convert an overview of an engine to JSON data. ``everything`` adds the owner of each single partition."""
+    """Return ``view``, a status report on locks, elections, groups and partitions, as a JSON-serializable dict.
+
+    If ``everything`` is true, also include the owner of each partition.
+    """
     return {
         "elections": [
             {
@@ -119,9 +122,9 @@ def text(payload: bytes) -> str:
 
 
 def document_pieces(view: Overview, everything: bool, pages: Iterable[Sequence[Snapshot]]) -> Iterator[str]:
-    """Yield the status of an engine as indented JSON text, in pieces.
+    """Yield the output of ``holdfast status --json`` as chunks of indented JSON text.
 
-    ``view`` has the first page of locks, and ``pages`` has all other pages of locks.
+    ``view`` is the engine's status with the first page of locks, and ``pages`` yields the remaining pages.
     """
     for number, (name, part) in enumerate(document(view, everything).items()):
         yield ("," if number else "{") + f"\n  {json.dumps(name)}: "

@@ -13,7 +13,9 @@ from .overview import look_at_turnstiles
 
 
 class FoundClaim(NamedTuple):
-    """A client's place in the queue of a lock, and this queue."""
+    """A claim (a client's entry in a lock's queue) that was found for eviction, together
+    with the queue that it is in.
+    """
 
     turnstile: Turnstile
     claim: ClaimView
@@ -22,11 +24,11 @@ class FoundClaim(NamedTuple):
 def find_claims(
     client: Client, kind: str, name: str, *, token: int | None = None, include_waiting: bool = False
 ) -> list[FoundClaim]:
-    """Return the claims (places in the queue) of the clients that hold a lock.
+    """Return the claims (entries in the queue) of the clients that hold the lock with this ``kind`` and ``name``.
 
     With ``include_waiting``, the claims of waiting clients are returned as well. With ``token``, only the claim with
-    this token is returned, even if it waits. Nobody holds a lock without a name. Raises `Misuse` if ``name`` is too
-    long.
+    this fencing token is returned, even if it is still waiting. An empty ``name`` gives an empty list. Raises
+    `Misuse` if ``name`` is too long.
     """
     if name:
         check_name(name)

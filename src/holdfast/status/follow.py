@@ -41,11 +41,14 @@ seconds for each request."""
 
 
 class StatusEvent(NamedTuple):
-    """A change in the status of an engine.
+    """A change that was observed in an engine (the backend that stores locks, elections and groups).
 
-    ``kind`` is "joined", "left", "suspect", "alive", "leader", "moved" or "failover". It is "out" if the engine stops
-    answering, and "back" if the engine answers again. ``address`` is the place of the change, such as
-    ``election:nightly``, or empty for the engine itself. ``at`` is in seconds since 1970.
+    ``kind`` says what happened. A member has "joined" or "left", or has become "suspect" or "alive" again. The
+    "leader" has changed, partitions have "moved", or there was a "failover". The engine has stopped answering ("out"),
+    or answers again ("back").
+
+    ``address`` names what has changed, such as ``election:nightly``, and is empty for the engine itself.
+    ``at`` is in seconds since 1970.
     """
 
     at: float
@@ -55,10 +58,11 @@ class StatusEvent(NamedTuple):
 
 
 class StatusFollower:
-    """Reads the status of an engine repeatedly, and reports what changes.
+    """A poller that reads the status of an engine's locks, elections and partitions
+    repeatedly, and reports what changes.
 
-    `look` returns the changes since its last call, and ``view`` is the whole status that was read last. ``see`` is the
-    function that reads the status. By default, it reads everything whose name starts with ``prefix``.
+    `look` returns the changes since its last call, and ``view`` is the whole status that was read last. The argument
+    ``see`` is the function that reads the status. The default one reads everything whose name starts with ``prefix``.
     """
 
     def __init__(
@@ -97,7 +101,9 @@ class StatusFollower:
         return [*self._back(), *changes(before, view)]
 
     async def wait(self) -> None:
-        """Wait until the status should be read again: after a signal, or after the interval."""
+        """Wait until the engine's status should be read again: when the engine reports a change, or
+        after the polling interval.
+        """
         runtime = self._session.runtime
         rest_s = max(LEAST_S, self._took_s / BUSY_SHARE)
         signal = await runtime.wait_signal(self.mailbox, self._looked_at + max(self._every_s, rest_s))
@@ -113,7 +119,7 @@ class StatusFollower:
         return self._session.runtime.wall()
 
     async def _watch(self, view: Overview) -> None:
-        """Subscribe to changes of the groups and partitions in ``view``, and of no others."""
+        """Subscribe to changes of the groups and partitions in the status ``view``, and unsubscribe from all others."""
         if not self._session.engine.capabilities.signals:
             return
         there = {turnstile.address: turnstile for turnstile in view.announcing}
@@ -140,7 +146,11 @@ class StatusFollower:
 
 
 def changes(before: Overview | None, now: Overview) -> list[StatusEvent]:
-    """Return the differences between two overviews. Without an earlier overview, everything counts as new."""
+    """Compare two snapshots of the lock server's status, and return an event for each change of leader, group
+    member or partition owner.
+
+    If ``before`` is None, everything in ``now`` is reported as new.
+    """
     was = before or Overview(now.at)
     found = [*_leaders(was, now), *_memberships(was, now), *_moves(was, now), *_failovers(before, now)]
     return [StatusEvent(now.at, *one) for one in found]
@@ -188,7 +198,10 @@ def _members(view: Overview) -> Iterator[tuple[str, dict[str, MemberStatus]]]:
 
 
 def _moves(was: Overview, now: Overview) -> Iterator[tuple[str, str, str]]:
-    """Yield one event for each pair of owners between which partitions moved."""
+    """Yield "moved" events for the partitions whose owner differs between the status snapshots ``was`` and ``now``.
+
+    Partitions that moved from the same old owner to the same new owner are reported in one event.
+    """
     for name, (old, new) in _paired(was.partitions, now.partitions).items():
         former = {place.partition: place.owner for place in old.places} if old else {}
         present = {place.partition: place.owner for place in new.places} if new else {}
@@ -216,11 +229,15 @@ def _failovers(was: Overview | None, now: Overview) -> Iterator[tuple[str, str, 
 
 
 def _identity(failover: Failover) -> tuple[str, str, tuple[ChangeStep, ...]]:
-    """Return a key for a failover that stays the same when steps are added to the record."""
+    """Return a key that identifies ``failover`` across reads of the status, even if more of its steps
+    have been recorded meanwhile.
+    """
     return failover.address, failover.change.what, failover.change.steps[:1]
 
 
 def _paired(old: Iterable[T], new: Iterable[T]) -> Mapping[str, tuple[T | None, T | None]]:
-    """Return for each name the old and the new item with this name. A missing item is None."""
+    """Match the items of ``old`` and ``new`` by name. Return a mapping from each name to a pair (old item, new item),
+    with None for a missing one.
+    """
     was, now = {one.name: one for one in old}, {one.name: one for one in new}
     return {name: (was.get(name), now.get(name)) for name in sorted(was.keys() | now.keys())}

@@ -28,7 +28,7 @@ NONE = LockTotals()
 
 @dataclass(frozen=True, slots=True)
 class FoundTurnstiles:
-    """The locks, elections, groups and partitions that `find` has found."""
+    """The result of `find`: the locks, elections, groups and sets of partitions that exist on a server."""
 
     fleet: Sequence[Turnstile]
     """The elections, groups and partitions, sorted by address."""
@@ -71,7 +71,7 @@ async def find(
 
 
 def give_up_at(session: Session, patience_s: float | None) -> float:
-    """Return when to give up a request that is sent now; infinity without ``patience_s``."""
+    """Return the deadline for a request that may take ``patience_s`` seconds from now, or infinity if that is None."""
     return NEVER_S if patience_s is None else session.runtime.now() + patience_s
 
 
@@ -86,7 +86,11 @@ def _added(totals: LockTotals, locks: Iterable[Listed], sign: int) -> LockTotals
 
 
 def _partitions_besides(fleet: Sequence[Turnstile], prefix: str) -> Iterator[Turnstile]:
-    """Yield the partitions in ``fleet`` whose own addresses do not start with ``prefix``."""
+    """Yield the locks of individual partitions that a search by name ``prefix`` did not match, although it matched the
+    set of partitions that they belong to.
+
+    ``fleet`` is what the search found: elections, groups and sets of partitions.
+    """
     for one in fleet:
         if one.kind == "partitions" and not is_named(partition_turnstile(one.name, 0).address, prefix):
             yield from (partition_turnstile(one.name, partition) for partition in range(one.capacity))

@@ -20,19 +20,23 @@ class MemberStatus:
 
 
 class LeaseLengths:
-    """Estimates the lengths of other clients' leases, which engines do not report.
+    """An estimator of the TTLs of other clients' leases. Engines report only how much time a lease has left.
 
-    The estimate is the longest remaining time that was seen. Before the first renewal of a member's lease, the longest
-    lease in the same group is used.
+    The estimate for a lease is the longest remaining time seen for it. Until a renewal of that lease has been seen, the
+    longest remaining time among all members of its group is used if that is longer.
     """
 
     def __init__(self, shows_renewals: bool = True) -> None:
-        self._shows_renewals = shows_renewals  # whether a claim's remaining time shows when it was renewed
-        self._seen: dict[str, tuple[float, float]] = {}  # by claim id: the longest and the last remaining time
+        # Whether this engine lets other clients tell from a lease's remaining time when it was renewed.
+        self._shows_renewals = shows_renewals
+        # Maps the id of each observed lease to the longest and the most recent remaining time that were seen for it.
+        self._seen: dict[str, tuple[float, float]] = {}
         self._renewed: set[str] = set()
 
     def judge(self, claims: Iterable[ClaimView]) -> tuple[MemberStatus, ...]:
-        """Return the status of each member: alive, or suspect if a lease renewal is overdue."""
+        """Return the health of each group member from the time left on its lease (in ``claims``): alive, or suspect
+        if its renewal is overdue.
+        """
         claims = list(claims)
         for claim in claims:
             longest, last = self._seen.get(claim.id, (0.0, claim.remaining_s))
@@ -51,12 +55,14 @@ class LeaseLengths:
         return longest if claim.id in self._renewed else max(longest, beside_s)
 
     def keep(self, ids: set[str]) -> None:
-        """Forget all claims (places in queues) except those with these ids."""
+        """Keep the length estimates only for the leases in ``ids``, and discard all others."""
         self._seen = {id: seen for id, seen in self._seen.items() if id in ids}
         self._renewed &= ids
 
 
 def _health(remaining_s: float, length_s: float) -> str:
-    """Return `SUSPECT` if a member has probably missed a renewal of its lease, else `ALIVE`."""
+    """Judge the health of a group member whose lease of ``length_s`` seconds has ``remaining_s`` seconds left. Return
+    `SUSPECT` if it has probably missed a renewal, else `ALIVE`.
+    """
     phi = FailureDetector(length_s * EXPECTED_SHARE).phi(length_s - remaining_s)
     return SUSPECT if phi >= THRESHOLD else ALIVE

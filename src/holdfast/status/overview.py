@@ -68,13 +68,16 @@ class Failover:
 
     @property
     def at(self) -> float:
-        """When the change was completed, in seconds since 1970 by the recording process's clock."""
+        """When the failover was completed, in seconds since 1970, by the clock of the process that recorded it."""
         return self.change.steps[-1].at if self.change.steps else 0.0
 
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """The status of an engine at about the time ``at``, in seconds since 1970."""
+    """A status report on the locks, elections, groups and partitions in one storage backend (engine).
+
+    ``at`` is the approximate time at which it was collected, in seconds since 1970.
+    """
 
     at: float
     elections: tuple[ElectionStatus, ...] = ()
@@ -105,12 +108,15 @@ async def gather(
     patience_s: float | None = None,
     most: int | None = None,
 ) -> Overview:
-    """Return the status of everything whose address (kind:name) or name starts with ``prefix``.
+    """Return the status of all locks, elections, groups and sets of partitions whose name or address
+    (``kind:name``) starts with ``prefix``.
 
-    An election or a set of partitions with exactly this address is shown even if it has no members. ``most`` limits the
-    number of locks, to those with the most waiters. Pass the same ``lengths`` to repeated calls: the estimated lengths
-    of leases then become better. Raises `Unavailable` if the engine takes longer than ``patience_s`` seconds to answer
-    a request, by default the client's own limit.
+    An election or a set of partitions whose address equals ``prefix`` is included even if it has no members. If
+    ``most`` is given, only that many locks are included: those with the most waiters. ``lengths`` estimates how long
+    leases last; pass the same object to repeated calls to improve its estimates.
+
+    Raises `Unavailable` if a request is not answered within ``patience_s`` seconds, which defaults
+    to the client's own limit.
     """
     return await look_at(session, await find(session, prefix, most, patience_s), prefix, lengths, patience_s)
 
@@ -122,9 +128,10 @@ async def look_at(
     lengths: LeaseLengths | None = None,
     patience_s: float | None = None,
 ) -> Overview:
-    """Return the status of the locks, elections, groups and partitions in ``found``.
+    """Read and return the status of the locks, elections, groups and partitions that are listed in ``found``.
 
-    `gather` explains the arguments.
+    ``prefix`` is the name prefix by which they were selected. ``lengths`` keeps estimates of lease lengths between
+    calls. ``patience_s`` is the timeout for each request. See `gather` for details.
     """
     turnstiles = sorted([*found.fleet, *(one.turnstile for one in found.locks)], key=lambda one: one.address)
     snapshots = await look_at_turnstiles(session, turnstiles, patience_s)
@@ -141,22 +148,24 @@ async def look_at(
 
 
 def _set_of(partition: str) -> str:
-    """Return the name of a partition's set: ``orders`` for ``orders/12``."""
+    """Return the name of the set of partitions to which ``partition`` belongs, such as ``orders`` for ``orders/12``."""
     return partition.rpartition("/")[0]
 
 
 async def look_at_turnstiles(
     session: Session, turnstiles: Sequence[Turnstile], patience_s: float | None = None
 ) -> list[Snapshot]:
-    """Return the present queue of each of these locks, elections and groups. Empty queues are left out."""
+    """Read who currently holds or waits for each of ``turnstiles`` (the queues behind locks, elections and groups), and
+    return the snapshots. Empty queues are left out.
+    """
     replies = await _call_in_batches(session, [session.engine.look(turnstile) for turnstile in turnstiles], patience_s)
     return [snapshot for snapshot in replies if snapshot.claims]
 
 
 async def read_records(session: Session, addresses: Sequence[str], patience_s: float | None = None) -> dict[str, bytes]:
-    """Return the stored records of elections and sets of partitions, by address such as ``election:nightly``.
+    """Read the stored records at ``addresses``: the leader of each election, and the owners of each set of partitions.
 
-    Addresses without a record are left out.
+    The result is keyed by address, such as ``election:nightly``. Addresses without a record are left out.
     """
     if not session.engine.capabilities.cells:
         return {}
@@ -177,9 +186,12 @@ def summarize(
     cells: Mapping[str, bytes],
     lengths: LeaseLengths,
 ) -> Overview:
-    """Build the overview of an engine from the queues of its locks and from stored records.
+    """Build a status `Overview` of all locks, elections, groups and partitions from data that
+    was read at the time ``at``.
 
-    ``cells`` contains the records of elections and partitions by address, as in ``election:nightly``.
+    ``snapshots`` has the holders and waiters of each of them. ``cells`` has the stored record of each
+    election and set of partitions, by an address such as ``election:nightly``. ``lengths`` is an object that
+    estimates the TTL of each lease.
     """
     records = {
         address.partition(":")[2]: LeadershipRecord.load(value)

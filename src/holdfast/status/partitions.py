@@ -53,10 +53,10 @@ class MemberPartitions:
 
 @dataclass(frozen=True, slots=True)
 class PartitionsStatus:
-    """A set of partitions, its members, and the owner of each partition.
+    """The status of a set of partitions: the processes (members) that share them, and the owner of each partition.
 
-    ``count`` is 0 if the number of partitions is unknown. ``epoch`` is the number of the current assignment.
-    ``declined`` has the members that cannot process a partition, by the number of the partition.
+    ``count`` is the number of partitions, or 0 if that is unknown. ``epoch`` is the version number of the current
+    assignment. ``declined`` maps a partition's number to the members that have reported that they cannot process it.
     """
 
     name: str
@@ -68,7 +68,7 @@ class PartitionsStatus:
 
     @property
     def handed_over(self) -> tuple[PartitionStatus, ...]:
-        """The partitions that are moving from one owner to another."""
+        """The partitions of this set that are currently being handed over from one owning process to another."""
         return tuple(place for place in self.places if place.handing_over)
 
     @property
@@ -79,15 +79,17 @@ class PartitionsStatus:
 def summarize(
     name: str, members: Sequence[MemberStatus], count: int, held: Mapping[int, Snapshot], assignment: Assignment
 ) -> PartitionsStatus:
-    """Build the status of a set of partitions.
+    """Build the status report for a set of partitions: which process owns each one, and which process should.
 
-    ``held`` has the queue of each partition that has an owner or a waiting member.
+    ``held`` maps each partition that has an owner or a waiting process to a snapshot of its lock's queue.
     """
     if count not in (0, len(assignment.places)):
-        assignment = Assignment.new(count)  # the stored assignment has another number of partitions
+        assignment = Assignment.new(count)  # ignore a stored assignment made for a different number of partitions
     count = count or len(assignment.places)
     here: dict[str, MemberStatus] = {}
-    leaving: dict[str, str] = {}  # by the name of each leaving member: its owner
+    # Maps the name of each process that is leaving the group to its `owner` string, which
+    # identifies it in status output.
+    leaving: dict[str, str] = {}
     for member in members:
         worker = _member_name(member.claim)
         if member.claim.weight:
@@ -131,15 +133,20 @@ def summarize(
 
 
 def _member_name(claim: ClaimView) -> str:
-    """Return the name of a member in stored assignments of partitions."""
+    """Return the name that identifies a process in the stored assignment of partitions. ``claim`` is the process's
+    entry in its group's list of members.
+    """
     with contextlib.suppress(HoldfastError):
-        # Another release may have written the member's data in a form that this release cannot read.
+        # Fall back to the entry's id if another release of holdfast wrote the payload in a format
+        # that this one cannot read.
         return MemberInfo.load(claim.payload).name or claim.id
     return claim.id
 
 
 def _display_names(members: Mapping[str, MemberStatus]) -> dict[str, str]:
-    """Return a unique display name for each member: its name, or its host and process."""
+    """Return a unique display name for each process that shares a set of partitions: its given name, or
+    else its host and process id.
+    """
     called: dict[str, str] = {}
     for worker, member in members.items():
         name = member.claim.owner if worker == member.claim.id else worker
