@@ -43,10 +43,11 @@ class ConsistentHash:
 
 
 class DistributedLock:
-    """A lock with the methods that most tutorials use. Its `acquire` does not wait, and nothing renews it.
+    """A minimal lock with the interface shown in most Redis tutorials: `acquire` does not wait, and
+    the lock is never renewed.
 
     ``redis_client`` is a Redis client, or anything else that `holdfast.connect` accepts. Any thread can release the
-    lock through this object. If the object is thrown away, the lock stays taken until its timeout.
+    lock through this object. If the object is discarded, the lock stays held until its timeout.
 
     The locks of `holdfast.connect` do more: they can be waited for, are renewed, and work in a ``with`` block.
     """
@@ -56,7 +57,7 @@ class DistributedLock:
         self._client = _client_of(redis_client)
         self._name = lock_key
         self._taken: tuple[Session, ClaimState] | None = None
-        # This unused result makes a bad name raise its error here.
+        # Validate the lock's name now, so that a bad name fails in the constructor. The result is not needed.
         self._spec(60)
 
     def acquire(self, timeout: float = 60) -> bool:
@@ -69,7 +70,8 @@ class DistributedLock:
         claim_state = leases.new_claim_state(session, self._spec(timeout))
         if not drive(leases.try_acquire(session, claim_state)):
             return False
-        # From now on, nothing renews the lock. It ends by its timeout or by release().
+        # This class does not renew its lock, so stop the renewals. The lock ends when `timeout`
+        # has passed, or on release().
         session.detach(claim_state)
         self._taken = session, claim_state
         return True
@@ -77,7 +79,7 @@ class DistributedLock:
     def release(self) -> bool:
         """Release the lock, and return whether this object still held it.
 
-        Raises `Unavailable` if the engine could not be reached; the lock then ends by its timeout.
+        Raises `Unavailable` if the server could not be reached. The lock is then freed when its timeout expires.
         """
         taken, self._taken = self._taken, None
         if taken is None:
@@ -89,7 +91,9 @@ class DistributedLock:
         return drive(session.call(request, tracker=claim_state))
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle the lock without its lease, which stays with this object."""
+        """Pickle only the lock's name and client. If the lock is currently held, the
+        unpickled copy does not hold it.
+        """
         return type(self), (self._name, self._client)
 
     def _spec(self, ttl_s: float) -> LockSpec:
@@ -114,7 +118,7 @@ def _client_of(target: Any) -> Client:
     global _latest  # noqa: PLW0603
     if isinstance(target, _SharedClient):
         return target
-    # The shared client keeps ``target`` alive, so no other object can get the same id.
+    # Using id(target) as a key is safe: the cached client holds a reference to ``target``, so its id cannot be reused.
     key = target if isinstance(target, str) else id(target)
     with _making:
         client = _clients.get(key)

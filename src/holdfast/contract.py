@@ -93,7 +93,9 @@ class BlockingLink(Protocol):
     Any thread may call any method, also after an interrupt such as Ctrl-C.
     """
 
-    # Some links also have the attribute ``reading``, which `runtimes.threads.SignalReading` explains.
+    # Normally a background thread receives the server's notifications. Some implementations of this protocol have an
+    # extra attribute, ``reading``, with which a thread that waits for a lock can receive them directly. See
+    # `runtimes.threads.SignalReading`.
 
     @property
     def inbox(self) -> str:
@@ -102,7 +104,11 @@ class BlockingLink(Protocol):
 
     @property
     def lifeline(self) -> int | None:
-        """A file descriptor that keeps the client's leases until every process has closed it. None on most engines."""
+        """A file descriptor that keeps this client's leases alive for as long as any process has it
+        open, such as a child process.
+
+        It is None on most engines.
+        """
         ...
 
     def call(self, request: Request[T], timeout_s: float) -> T:
@@ -179,17 +185,21 @@ class Engine(Protocol):
 
     @property
     def identity(self) -> str:
-        """A text that identifies the stored data. Engines with the same data have the same text."""
+        """A string that identifies where this engine keeps its data. Two engine objects that use the same
+        data have the same identity.
+        """
         ...
 
     def blocking_link(self) -> BlockingLink:
-        """Return new connections for the threads of this process. They are opened at their first use."""
+        """Create the object that manages a blocking client's connections to the engine. It connects on first use."""
         # Neither this method nor the first use of a connection may import a module, because a signal handler may
         # have interrupted the same import.
         ...
 
     def async_link(self) -> AsyncLink:
-        """Return new connections for the running event loop. They are opened at their first use."""
+        """Return a new link (a client's connections to this engine) for the running event loop. The
+        connections are opened on first use.
+        """
         ...
 
     def ping(self) -> Request[None]:
@@ -197,14 +207,16 @@ class Engine(Protocol):
         ...
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
-        """Build a request that adds a claim (a client's entry) to the queue of a lock.
+        """Build a request that adds ``claim``, a client's attempt to acquire a lock, to the lock's queue ``turnstile``.
 
-        The result is ADMITTED if the client has the lock now, or else WAITING. With ``nowait``, a claim that would have
-        to wait is not added, and the result is BUSY. It is TOMBSTONED if the claim was released before. If the claim is
-        in the queue already, the result is its status. Raises `Misuse` if the queue is in use with another capacity,
-        unless it is that of a semaphore, whose size may change (see `core.turnstile`).
+        The result is ADMITTED if the client now holds the lock, and WAITING if it has to wait. With ``nowait``, a claim
+        that would have to wait is not added, and the result is BUSY. The result is TOMBSTONED if this claim has already
+        been released. If it is already in the queue, the result is its current status.
 
-        If the claim has to wait or is refused, the holders of the lock are told that others want it.
+        If the claim has to wait or is refused, the lock's holders are told that another client wants the lock.
+
+        Raises `Misuse` if the queue is already in use with a different capacity. Semaphores are exempt, because their
+        size may change (see `core.turnstile`).
         """
         ...
 
@@ -217,11 +229,12 @@ class Engine(Protocol):
         ...
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Request[dict[str, ClaimStatus]]]:
-        """Build requests that extend the leases of holders and waiting clients to their full length.
+        """Build the requests that reset the TTL of the given claims (entries in lock queues), whether
+        they hold the lock or wait.
 
-        Each request is for a limited number of leases. Its result is the status of each lease by id: ADMITTED, WAITING,
-        or GONE if the lease does not exist any more. Notifications about a lease go to the ``inbox`` of its last
-        renewal.
+        The claims are split into batches of limited size, with one request each. A request's result maps each claim's
+        id to its status: ADMITTED (holds the lock), WAITING, or GONE (no longer exists). Notifications about a claim
+        are sent to the ``inbox`` address given in its latest renewal.
         """
         ...
 
@@ -246,23 +259,29 @@ class Engine(Protocol):
         ...
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
-        """Build a request that lets the holder of a lease write a cell (a stored value). The result has the value.
+        """Build a request that opens a cell (a value that only a lease's holder may write) for writing. The reply
+        contains the cell's value.
 
-        From then on, the engine refuses writes with an older ``fence``, which is the permission to write. If the cell
-        was opened with a newer fence before, this request is refused. It can be repeated safely if its reply is lost.
+        ``fence`` carries the fencing token of the caller's lease. From then on, the engine refuses writes with an
+        older fence. If the cell was already opened with a newer fence, this request is refused. It can be repeated
+        safely if its reply is lost.
         """
         ...
 
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Request[CellReply]:
-        """Build a request that writes to a cell (a stored value), unless another client may write it now.
+        """Build a request that writes to a cell (a value that only a lease's holder may write). The write is refused if
+        another client has taken over the cell.
 
-        ``fence`` is the permission that the client got when it opened the cell, and ``version`` is the cell's version
-        in the engine's last reply. Either everything is written or nothing. ``value=None`` leaves the value as it is.
+        ``fence`` holds the fencing token with which this client opened the cell. ``version`` is the cell's version in
+        the engine's last reply. The new ``value`` and the ``changes`` to the cell's key-value entries are written
+        atomically. ``value=None`` leaves the value as it is.
+
         If the reply is lost, the request can be sent again with the same ``op_id``: the engine executes it only once.
         """
-        # The cost must depend on the size of what is written, and not on the size of the cell.
+        # In every engine, the cost of this request must depend only on the size of the data written, not on
+        # the total size of the cell.
         ...
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:
@@ -276,6 +295,7 @@ class Engine(Protocol):
     def drop(self, cell: str) -> Request[bool]:
         """Build a request that deletes a cell (a stored value). The result says whether the cell existed.
 
-        No lease is needed, so use this only for a cell that nobody writes to any more.
+        Unlike a write, the deletion is not guarded by a lease, so use it only for a cell that
+        nobody writes to any more.
         """
         ...

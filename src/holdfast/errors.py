@@ -53,9 +53,10 @@ class Misuse(HoldfastError, ValueError):
 
 
 def other_layout(what: str, found: object, known: int) -> Misuse:
-    """Return an error for stored data of another release that this release cannot read.
+    """Return the error for data that another release of holdfast stored in a format that this release cannot read.
 
-    ``what`` is the data, ``found`` its layout, and ``known`` the layout of this release.
+    ``what`` describes the data, ``found`` is its format version (layout), and ``known`` is the
+    version that this release reads.
     """
     if (number := str(found)).isdecimal() and int(number) < known:
         return Misuse(

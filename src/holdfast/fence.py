@@ -57,16 +57,16 @@ def token_of(token: int | HasToken) -> int:
     return number
 
 
-# -- SQL
+# The following functions check fencing tokens for rows of an SQL database.
 
 
 def sql(
     table: str, key: Mapping[str, Any], token: int | HasToken, *, column: str = "fence", mark: str = "%s"
 ) -> tuple[str, list[Any]]:
-    """Return the SQL statement of `row` with its parameters, for drivers that `row` does not support.
+    """Return the UPDATE statement that checks a fencing token against a table row and stores it, and its parameters.
 
-    The statement changes one row, or none if a newer holder has written the row. ``mark`` is the driver's placeholder
-    for a parameter.
+    Use this with database drivers that the function `row` does not support. The statement changes one row, or none if a
+    newer holder of the lock has written the row. ``mark`` is the driver's placeholder for a parameter.
     """
     for name in (table, column, *key):
         if not _NAME.fullmatch(name):
@@ -92,12 +92,16 @@ def row(
     column: str = "fence",
     mark: str = "%s",
 ) -> None:
-    """Check a lease's token against a row of an SQL table, and store it there. Call this first in a transaction.
+    """Check a lease's fencing token against a row of an SQL table, and store the token in that row. Call
+    this first in a transaction.
 
-    The row is then locked until the end of the transaction, and holders with a lower token are refused from now on.
-    ``cursor`` is one of any driver that follows PEP 249, and ``mark`` the driver's placeholder for a parameter (``?``
-    for sqlite3). The table needs a ``column`` for the tokens, such as ``fence bigint NOT NULL DEFAULT 0``. Raises
-    `StaleToken` if a newer holder has written the row, and `Misuse` if there is no such row.
+    The row stays locked until the end of the transaction, and lock holders with a lower token are refused from now on.
+
+    ``cursor`` is a cursor of any PEP 249 driver, and ``mark`` is that driver's parameter placeholder (``?`` for
+    sqlite3). ``key`` identifies the row, as in ``{"id": 42}``. The table needs a ``column`` for the tokens, such as
+    ``fence bigint NOT NULL DEFAULT 0``.
+
+    Raises `StaleToken` if a newer holder has written the row, and `Misuse` if there is no such row.
     """
     cursor.execute(*sql(table, key, token, column=column, mark=mark))
     if cursor.rowcount:
@@ -108,14 +112,14 @@ def row(
     if found is None:
         raise Misuse(f"the table {table} has no row with {dict(key)}; insert the row before it is fenced")
     if found[0] == token_of(token):
-        return  # MySQL drivers do not count a row that already had this token
+        return  # rowcount was 0 only because MySQL drivers do not count unchanged rows
     raise StaleToken(
         f"token {token_of(token)} is older than {found[0]}, under which the row {dict(key)} of {table} was written: "
         "another client has held the lock since"
     )
 
 
-# -- Redis
+# The following code checks fencing tokens for keys in Redis.
 
 
 def redis(client: Any, token: int | HasToken, command: str, key: str, *arguments: Any) -> Any:
@@ -162,12 +166,13 @@ def _is_cross_slot(error: Exception) -> bool:
 
 @lru_cache(maxsize=1 << 10)
 def _fence_keys(key: str) -> tuple[str, str]:
-    """Return the Redis key that stores the highest fencing token for ``key``, and an alternative.
+    """Return two names for the Redis key that stores the highest fencing token used with ``key``.
 
-    The second name is for a Redis cluster. It is empty if the first name can be used there, too.
+    The first is the usual name. The second is for a Redis cluster, where the name must be in the same hash slot as
+    ``key``; it is empty if the first name already is.
     """
-    # On a Redis cluster, the text in braces puts both keys into the same hash slot. Existing data uses the first name,
-    # so that name must stay.
+    # The braces are a Redis Cluster hash tag, which puts the token's key into the same hash slot as `key`. Do not
+    # change the format of `name`, because existing data is stored under it.
     name = f"{key}:fence" if re.search(r"\{[^}]", key) else f"{{{key}}}:fence"
     slot = _slot(key)
     if _slot(name) == slot:

@@ -61,12 +61,19 @@ class PlainLock:
             raise
 
     def raise_lost(self, cause: BaseException | None = None) -> NoReturn:
-        """Raise `LeaseLost` for this lock."""
-        raise LeaseLost(f"the old lock ({type(self.lock).__module__}) was lost before its release") from cause
+        """Raise `LeaseLost` to report that the wrapped third-party lock was lost before it was released."""
+        raise LeaseLost(
+            f"the old lock ({type(self.lock).__module__}) was lost before its release, while it was held together "
+            "with a holdfast lock by Both()"
+        ) from cause
 
 
 class HoldfastLock(PlainLock):
-    """An adapter for locks of holdfast, which need no clean-up after an interrupted ``acquire``."""
+    """An adapter for using a holdfast lock, rather than another library's, as the ``old`` one of the two locks
+    that `Both` holds together.
+
+    Unlike other libraries' locks, it needs no clean-up after an interrupted ``acquire``.
+    """
 
     marked = True
     lease: Any = None
@@ -153,8 +160,9 @@ class PythonRedisLock(PlainLock):
         except (self.errors.AlreadyAcquired, self.errors.AlreadyStarted) as error:
             self.taken = isinstance(error, self.errors.AlreadyStarted)
             raise Misuse(
-                "a lock object of python-redis-lock can be used by one thread only, and not after it was lost: give "
-                "Both() a function that makes a new one, Both(lambda: redis_lock.Lock(…), …)"
+                "a lock object of python-redis-lock can be used by one thread only, and not again after its "
+                "lock was lost: give Both() a function that makes a new lock object each time, as in "
+                "Both(lambda: redis_lock.Lock(…), …)"
             ) from error
 
     async def renew(self) -> bool:
@@ -188,7 +196,10 @@ class KazooLock(PlainLock):
 
     def __init__(self, lock: Any) -> None:
         if not hasattr(lock, "_exclude_names"):
-            raise Misuse("Both() takes the Lock, ReadLock and WriteLock of kazoo, not its Semaphore or leases")
+            raise Misuse(
+                "Both() takes the Lock, ReadLock and WriteLock of kazoo, not its Semaphore or leases; pass one "
+                "of these three as the first argument"
+            )
         super().__init__(lock)
         self.errors: Any = import_module("kazoo.exceptions")
 
@@ -228,9 +239,11 @@ class KazooLock(PlainLock):
 
 
 class ToozLock(PlainLock):
-    """An adapter for the locks of tooz, except those on ZooKeeper. The coordinator of tooz keeps the locks alive.
+    """An adapter for locks of the tooz library, except those on ZooKeeper. They are kept alive
+    by tooz's own coordinator.
 
-    If ``acquire`` is interrupted during its request, the lock may stay taken until its ``lock_timeout``.
+    If ``acquire`` is interrupted while its request is in flight, the lock may stay held until
+    its ``lock_timeout`` expires.
     """
 
     async def renew(self) -> bool:
@@ -263,7 +276,8 @@ def adapter_for(lock: Any, on_tasks: bool) -> ForeignLease:
         lock = lock()
     if not (hasattr(lock, "acquire") and hasattr(lock, "release")):
         raise Misuse(
-            f"the old lock must have acquire() and release(), or be a function that returns a lock, not {lock!r}"
+            "the old lock, the first argument of Both(), must have acquire() and release(), or be a function "
+            f"that returns a lock, not {lock!r}"
         )
     if inspect.iscoroutinefunction(lock.acquire) is not on_tasks:
         raise Misuse(

@@ -31,17 +31,19 @@ def check_name(name: object, what: str = "name") -> str:
     except UnicodeEncodeError:
         raise Misuse(f"the {what} {shown(name)} holds half of a surrogate pair, which no engine can store") from None
     if not 1 <= size <= MAX_NAME_BYTES:
-        raise Misuse(f"a {what} has 1 to {MAX_NAME_BYTES} bytes in UTF-8, this one has {size}: {name[:40]!r}")
+        raise Misuse(
+            f"a {what} must be 1 to {MAX_NAME_BYTES} bytes long in UTF-8, but this one has {size}: {name[:40]!r}"
+        )
     return name
 
 
 @dataclass(frozen=True, slots=True)
 class Turnstile:
-    """The queue of a lock, semaphore, election or group.
+    """A named queue on the engine. Every lock, semaphore, election and group is implemented as one.
 
-    Clients are admitted in order while their total weight is at most ``capacity``, which is 1 for a lock. ``kind`` is
-    "lock", "semaphore", "group" and so on. With ``announces``, the engine can notify other clients whenever a client
-    joins or leaves the queue.
+    Clients are admitted in order of arrival, as long as the sum of their weights (the permits that each asks for) is at
+    most ``capacity``, which is 1 for a lock. ``kind`` is "lock", "semaphore", "group" and so on. With ``announces``,
+    the engine can notify other clients whenever a client joins or leaves the queue.
     """
 
     kind: str
@@ -57,7 +59,7 @@ class Turnstile:
 
     @property
     def resizable(self) -> bool:
-        """Whether ``capacity`` may change while clients are in the queue."""
+        """Whether ``capacity``, the number of permits, may be changed while clients hold the lock or wait for it."""
         return self.kind == RESIZABLE
 
 
@@ -71,7 +73,9 @@ class Claim(NamedTuple):
     id: str
     weight: int
     ttl_s: float
-    inbox: str = ""  # in a SQLite file, the claim also ends with the process that has this inbox
+    # This is the address at which the client receives notifications. The SQLite engine also uses it to remove this
+    # queue entry when the client's process dies.
+    inbox: str = ""
     owner: str = ""
     payload: bytes = b""
 
@@ -84,11 +88,13 @@ class State(enum.IntEnum):
 
     ADMITTED = 1
     WAITING = 2
-    # The client asked not to wait, so its claim was not stored.
+    # The lock is taken and the client asked not to wait, so its request was not added to the queue.
     BUSY = 3
-    # The claim has expired, was evicted, or never arrived.
+    # The server does not have this lock request: it has expired, was evicted, or never arrived.
     GONE = 4
-    TOMBSTONED = 5  # the claim was released before, and its tombstone prevents a second creation
+    # This lock request was already released, and the server remembers that so that a delayed
+    # message cannot recreate it.
+    TOMBSTONED = 5
 
 
 class ClaimStatus(NamedTuple):
@@ -166,15 +172,17 @@ def is_named(address: str, prefix: str) -> bool:
 
 
 class Fence(NamedTuple):
-    """The permission to write to a cell (a stored value). A client gets it by opening the cell.
+    """A write permission for a cell (a stored value that only a lock's holder may write). A client gets one by
+    opening the cell with its lease.
 
-    The engine accepts writes only with the newest fence. That is the one with the highest ``token``, the fencing token
-    of the client's lease. If the client opens the cell again with the same lease, ``opening`` is higher than before.
+    The engine accepts writes only with the newest fence, which is the one with the highest ``token`` (the lease's
+    fencing token). ``opening`` increases each time the client opens the cell with the same lease, and so orders
+    fences with the same token.
     """
 
-    turnstile: str  # Turnstile.address
+    turnstile: str  # This identifies the lock whose lease permits the write, by its `Turnstile.address`.
     token: int
-    claim: str  # Claim.id
+    claim: str  # the id of the holder's entry in the lock's queue (`Claim.id`)
     opening: int
 
 
@@ -190,12 +198,12 @@ class Change(NamedTuple):
 
 
 class CellReply(NamedTuple):
-    """The engine's reply to a request that opens a cell (a stored value) or writes to it.
+    """The engine's reply to a request that opens a cell (a value that only a lease's holder may write) or writes to it.
 
     ``accepted`` is False if another client has opened the cell or written to it meanwhile. ``foreign`` is True if the
-    cell belongs to another lock, whose address is in ``turnstile``. ``applied`` says for each `Change` whether it was
-    made. ``unsure`` is True if a write was refused, but some servers of the engine may have stored it, so that clients
-    may read it later.
+    cell is protected by a different lock, whose address is in ``turnstile``. ``applied`` says for each requested
+    `Change` of an entry whether it was made. ``unsure`` is True if a write was refused although some of the engine's
+    servers may have stored it, so that clients may read it later.
     """
 
     accepted: bool
@@ -210,9 +218,9 @@ class CellReply(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class CellSnapshot:
-    """The content of a cell (a stored value) at one moment, read without a lease.
+    """The content of a cell (a value that only a lock's holder may write) at one moment, read without holding the lock.
 
-    If the cell was never opened, its token and version are 0.
+    If no holder has ever opened the cell for writing, ``token`` and ``version`` are 0.
     """
 
     value: bytes | None = None
@@ -223,20 +231,21 @@ class CellSnapshot:
 
 
 class Signal(NamedTuple):
-    """A notification from the engine that something may have changed.
+    """A notification from the lock server that something may have changed, for example that a lock was
+    granted. It is not a POSIX signal.
 
-    If ``kind`` is CHANGED, ``key`` is the address of a lock, group or other queue. Otherwise ``key`` is the id of one
-    client's entry in a queue.
+    If ``kind`` is CHANGED, ``key`` is the address of the lock, group or other queue that changed. Otherwise ``key`` is
+    the id of the client's queue entry that the notification is about.
     """
 
     kind: str
     key: str = ""
 
 
-ADMITTED = "admitted"  # the claim was admitted
-WANTED = "wanted"  # other clients wait for what the claim holds
-CHANGED = "changed"  # a client joined or left the queue
-UNSURE = "unsure"  # the connection on which the claims depend broke
-GONE = "gone"  # the engine does not know the claim any more
-LOST = "lost"  # the lease was lost; sent by the renewer
-NUDGE = "nudge"  # sent within this process, to wake a thread or task
+ADMITTED = "admitted"  # the client's request for the lock was granted
+WANTED = "wanted"  # other clients are waiting for a lock that this client holds
+CHANGED = "changed"  # a client joined or left the queue of a watched lock or group
+UNSURE = "unsure"  # the connection that keeps the client's leases alive broke, so they may be lost
+GONE = "gone"  # the server no longer has this client's entry in the lock's queue
+LOST = "lost"  # The lease was lost. This notification comes from the client's own renewal loop, not from the engine.
+NUDGE = "nudge"  # This only wakes a waiting thread or task. It is sent within this process, never by the server.

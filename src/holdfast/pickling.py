@@ -26,26 +26,29 @@ class OneInProcess:
 
 
 class StaysInProcess(OneInProcess):
-    """The base class of objects that belong to the connections of a client. No other process can use them."""
+    """The base class of objects that depend on a client's connections, and so cannot be pickled
+    for use in another process.
+    """
 
     __slots__ = ()
 
     def __reduce__(self) -> NoReturn:
         raise Misuse(
-            f"this {type(self).__name__} belongs to the process that made it: pass the client to the other process, "
-            "and make another one there"
+            f"this {type(self).__name__} belongs to the process that made it, and cannot be pickled: pass the "
+            "client to the other process instead, and create the object again there"
         )
 
 
-# Tasks that bring the same client to a worker process share one client and its connection.
+# Unpickled clients are cached by their pickled bytes, so that all tasks that pass the same client to a worker process
+# share one instance and its connection.
 _restored: dict[bytes, Any] = {}
 
 
 def reduce(kind: str, make: Callable[[], Any], is_closed: bool) -> tuple[Callable[[bytes], Any], tuple[bytes]]:
-    """Return what pickle has to store for an object that ``make`` can create again in another process.
+    """Return the result of ``__reduce__`` for an object that another process recreates by calling ``make``.
 
-    ``kind`` names the object in errors. Raises `Misuse` if it is closed, or if the arguments of ``make`` cannot be
-    pickled.
+    ``kind`` names the object in error messages. Raises `Misuse` if the object is closed, or if the arguments bound to
+    ``make`` cannot be pickled.
     """
     if is_closed:
         raise Misuse(f"this {kind} was closed, and cannot be passed to another process")
@@ -55,15 +58,15 @@ def reduce(kind: str, make: Callable[[], Any], is_closed: bool) -> tuple[Callabl
         raise
     except Exception as error:
         raise Misuse(
-            f"this {kind} cannot be passed to another process ({error}): connect it by a URL, and let its hooks be "
-            "functions of a module"
+            f"this {kind} cannot be passed to another process ({error}): to make it picklable, connect it by "
+            "a URL, and use module-level functions as its hooks"
         ) from error
 
 
 def restore(data: bytes) -> Any:
-    """Return the object that was pickled as ``data``.
+    """Recreate a client or store from the pickled ``data`` that describes it.
 
-    While that object is open, the same data gives the same object.
+    The result is cached: until it is closed, the same ``data`` returns the same object.
     """
     found = _restored.get(data)
     if found is None or found._closed:

@@ -30,17 +30,19 @@ def make_file(path: Path) -> None:
         return
     draft = new_draft(path)
     give_to_owner(draft, path.parent)
-    # The file is closed before it gets its name, because closing it later would release SQLite's locks on it.
-    with contextlib.suppress(OSError):  # the file may exist by now, or the file system has neither links nor rights
+    # Closing a file releases any locks that SQLite holds on it in this process. So the file was created and closed
+    # under a temporary name, and only now gets its real name. Linking fails if another process has just created the
+    # file, or on a file system without hard links and permissions.
+    with contextlib.suppress(OSError):
         os.link(draft, os.path.realpath(path))
     os.unlink(draft)
 
 
 def give_to_owner(created: int | str | Path, folder: Path) -> None:
-    """Give a new file to the owner of the folder that it is in, if this process runs as root.
+    """If this process runs as root, change the owner of the new file ``created`` to the owner of its ``folder``.
 
-    Some versions of ``sudo`` leave HOME as it is. The user could not use what root creates there. ``created`` is a path
-    or an open file.
+    Some versions of ``sudo`` leave HOME unchanged, so root may create files in a user's home folder that the user could
+    not use otherwise. ``created`` is a path or a file descriptor.
     """
     if hasattr(os, "geteuid") and os.geteuid() == 0:
         owner = folder.stat()
@@ -68,6 +70,6 @@ def new_draft(path: Path) -> Path:
 
 
 def is_shared(folder: Path) -> bool:
-    """Return whether a folder is made for a group, whose members may write to it."""
+    """Return whether a folder is set up to be shared by a Unix group: it is group-writable and has the setgid bit."""
     mode = folder.stat().st_mode
     return bool(mode & stat.S_ISGID and mode & stat.S_IWGRP)

@@ -27,10 +27,12 @@ class Mailbox(Protocol):
 
 
 class Runtime(Protocol):
-    """The time, requests, notifications and background work that the code of locks needs.
+    """The interface through which the locking code reads the clock, sends requests, receives notifications
+    and starts background work.
 
-    There is one runtime for threads, one for asyncio and one for trio, so that the same code runs on all of them. In
-    the runtime for threads, the methods block and never suspend. The simulator has its own runtime, in virtual time.
+    There are implementations for threads, asyncio and trio, so that the same coroutines run on all three. In
+    the one for threads, the async methods block instead of suspending. The simulator has its own
+    implementation, which uses virtual time.
     """
 
     @property
@@ -40,11 +42,13 @@ class Runtime(Protocol):
 
     @property
     def link(self) -> Any:
-        """The connections to the engine, for threads or for asyncio."""
+        """The object that holds this client's connections to the engine: a blocking one for threads, or an
+        asynchronous one for asyncio.
+        """
         ...
 
     def now(self) -> float:
-        """Return the seconds of a clock that never goes back, and runs while the machine sleeps."""
+        """Return the time in seconds on a monotonic clock that keeps running while the machine is suspended."""
         ...
 
     def wall(self) -> float:
@@ -63,7 +67,9 @@ class Runtime(Protocol):
         ...
 
     def local_values(self) -> dict[Any, Any]:
-        """Return a dictionary for the running thread or task, which is deleted at its end."""
+        """Return a dictionary that is private to the current thread or task, and is discarded
+        when that thread or task ends.
+        """
         ...
 
     async def sleep(self, delay_s: float) -> None:
@@ -89,10 +95,10 @@ class Runtime(Protocol):
         ...
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
-        """Ask the engine to send notifications to this client.
+        """Subscribe to the engine's notifications about this client's locks.
 
-        ``deliver`` is called with each of them, and ``resync`` whenever some may have been missed. Returns False if
-        that was started before.
+        ``deliver`` is called with each notification, and ``resync`` whenever some may have been missed. Returns False
+        if the client was already subscribed.
         """
         ...
 
@@ -103,9 +109,10 @@ class Runtime(Protocol):
         """Ask the engine to send no more notifications about the queue ``turnstile``."""
 
     async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
-        """Run ``cleanup`` completely, even if the caller is interrupted meanwhile.
+        """Run ``cleanup`` to completion, even if the caller is interrupted or cancelled meanwhile.
 
-        The caller waits for at most ``timeout_s`` seconds. After that, the interrupt is raised.
+        The caller waits until ``cleanup`` has finished, but for at most ``timeout_s`` seconds. If an interrupt arrived
+        during that wait, it is raised afterwards.
         """
 
     def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> object:

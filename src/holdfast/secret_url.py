@@ -57,7 +57,10 @@ class SecretUrl(str):
 
 
 class _UrlPart(str):
-    """A part of a URL, whose ``repr()`` is hidden. Some tools shorten long texts before they show them."""
+    """A substring of a secret URL, whose ``repr()`` hides its content.
+
+    Some tools shorten a long string before they display it, which could otherwise reveal a password.
+    """
 
     __slots__ = ()
 
@@ -74,10 +77,10 @@ def without_passwords(text: str) -> str:
 
 
 def hide_variables(function: Callable[P, T]) -> Callable[P, T]:
-    """Decorate a function whose local variables may contain passwords.
+    """Decorate a function whose local variables may contain passwords, to keep these out of error reports.
 
-    Errors lose their traceback when they leave the function, since debuggers and error trackers show the variables of
-    each frame in a traceback.
+    An exception that leaves the function is re-raised without its traceback, because debuggers and error trackers show
+    the variables of each frame in a traceback.
     """
     if inspect.iscoroutinefunction(function):
 
@@ -128,7 +131,8 @@ def _masked(url: str) -> str:
     login, at, rest = rest.rpartition("@")
     if at:
         user, colon, _ = login.partition(":")
-        # Only PostgreSQL accepts a user without a password. For other engines, such a text is probably a password.
+        # Only PostgreSQL URLs may have the form `user@host`. In any other URL, a lone word before the @ is
+        # probably a password, so hide it.
         login = HIDDEN if re.search(r"[/?#]", user) or not (colon or scheme.startswith("postgres")) else user
         login += f":{HIDDEN}" if colon and login != HIDDEN else ""
     end = min((place for place in map(rest.find, "/?#") if place >= 0), default=len(rest))

@@ -17,7 +17,8 @@ BLOCK_BYTES = 1 << 20
 
 _MARKS = (
     (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark it begins with
+    # This must be tested before UTF-16-LE, whose byte-order mark is a prefix of this one.
+    (codecs.BOM_UTF32_LE, "utf-32-le"),
     (codecs.BOM_UTF32_BE, "utf-32-be"),
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
@@ -30,7 +31,8 @@ def decode_text(data: bytes) -> str:
     text = data[len(mark) :].decode(encoding)
     if encoding != "utf-8" and _is_joined(text, is_end=True):
         raise UnicodeDecodeError(encoding, data, len(data) - 1, len(data), "the file has two encodings")
-    return text.replace("\n\ufeff", "\n")  # from files that were joined
+    # Remove the byte-order marks that concatenating files leaves at the start of lines.
+    return text.replace("\n\ufeff", "\n")
 
 
 def input_lines(stream: BufferedIOBase) -> Iterator[bytes]:
@@ -39,10 +41,10 @@ def input_lines(stream: BufferedIOBase) -> Iterator[bytes]:
 
 
 def input_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
-    """Yield the lines of a stream in UTF-8, without their line ends, in lists of many lines each.
+    """Read ``stream``, and yield its lines in batches, encoded in UTF-8 and without their line endings.
 
-    Every line is yielded as soon as it can be read. Bytes that are neither UTF-8 nor UTF-16 stay as they are, because a
-    file's name may have any bytes. Raises `Misuse` if a line has a NUL byte.
+    Every line is yielded as soon as it can be read. Bytes that are neither UTF-8 nor UTF-16 are passed on unchanged,
+    because a line may be a file name, which can contain any bytes. Raises `Misuse` if a line has a NUL byte.
     """
     number = 0
     parts: list[bytes] = []
@@ -56,7 +58,8 @@ def input_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
         parts.append(rest)
     if last := b"".join(parts):
         if not number and b"\r" in last.strip(b"\r"):
-            # Text with carriage returns only is what spreadsheets save as "Macintosh".
+            # The input has carriage returns but no newlines, as in the "Macintosh" format of spreadsheets,
+            # so treat them as line ends.
             last = last.replace(b"\r", b"\n")
         yield _split(last, number)
 
@@ -64,10 +67,11 @@ def input_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
 def checked_blocks(
     blocks: Iterable[list[bytes]], what: str, tell: Callable[[str], None], *, any_bytes: bool = False
 ) -> Iterator[list[bytes]]:
-    """Yield lists of lines without the empty lines, and tell about lines that were probably not meant as they are.
+    """Yield each block of input lines without its empty lines, and warn about suspicious lines, such as
+    one that ends with a space.
 
-    ``what`` is the word for a line, such as "key". ``tell`` gets one message for each kind of doubt. With
-    ``any_bytes``, lines do not have to be UTF-8.
+    ``tell`` is called with one warning for each kind of problem. ``what`` is what the warnings call a line, such as
+    "key". With ``any_bytes``, there is no warning about lines that are not UTF-8.
     """
     told: set[str] = set()
     for block in blocks:
@@ -80,7 +84,11 @@ def checked_blocks(
 
 
 def _doubts(lines: list[bytes], any_bytes: bool) -> Iterator[tuple[bytes, str]]:
-    """Yield lines that were probably not meant as they are, with the reason: at most one line for each reason."""
+    """Yield ``(line, reason)`` for input lines that look like mistakes, for example because they end with a space. At
+    most one line is yielded for each reason.
+
+    Unless ``any_bytes`` is true, invalid UTF-8 also counts as a mistake.
+    """
     text = b"\n".join(lines) + b"\n"
     for blank, name in ((b" ", "a space"), (b"\t", "a tab")):
         if blank + b"\n" in text:
@@ -104,7 +112,8 @@ def _split(text: bytes, before: int) -> list[bytes]:
             "(not the output of find -print0, and not two encodings in one file)"
         )
     if codecs.BOM_UTF8 in text:
-        # Files that were joined have a byte-order mark in the middle.
+        # If the input was concatenated from several files, a byte-order mark may also appear at
+        # the start of a later line.
         text = text.removeprefix(codecs.BOM_UTF8).replace(b"\n" + codecs.BOM_UTF8, b"\n")
     lines = text.split(b"\n")
     return [line.rstrip(b"\r") for line in lines] if b"\r" in text else lines
@@ -113,7 +122,8 @@ def _split(text: bytes, before: int) -> list[bytes]:
 def _utf8(stream: BufferedIOBase) -> Iterator[bytes]:
     """Yield the contents of a stream in UTF-8, without a byte-order mark at its start."""
     head = stream.read1(BLOCK_BYTES)
-    # A program that sends lines slowly may wait for each answer, so nothing more is read than the encoding needs.
+    # Read only as much as is needed to detect the encoding. The program that writes to the stream may wait for a
+    # response to each line, so reading more could block forever.
     while _undecided(head) and (more := stream.read1(BLOCK_BYTES)):
         head += more
     mark, encoding = _detect(head)
@@ -134,22 +144,28 @@ def _utf8(stream: BufferedIOBase) -> Iterator[bytes]:
         if _is_joined(end, is_end=True):
             raise UnicodeError
     except UnicodeError as wrong:
-        raise Misuse(f"the input begins as {encoding[:6].upper()}, but not all of it is: save it as UTF-8") from wrong
+        raise Misuse(
+            f"the input begins as {encoding[:6].upper()}, but not all of it is in that encoding: save it as UTF-8"
+        ) from wrong
 
 
 def _is_joined(text: str, *, is_end: bool) -> bool:
-    """Return whether lines in UTF-8 were appended to UTF-16, as ``>>`` does in some shells on Windows.
+    """Return whether ``text`` comes from a UTF-16 file to which UTF-8 lines were appended, as ``>>``
+    does in some Windows shells.
 
-    Their line ends then look like letters of Gurmukhi. ``is_end`` is True if the whole input ends with this text.
+    When such lines are decoded as UTF-16, their line ends turn into characters of the Gurmukhi script, so this function
+    looks for those. ``is_end`` is True if ``text`` is the last part of the input.
     """
     return "\u0a0d" in text or (is_end and "\u0a00" <= text[-1:] <= "\u0a7f")
 
 
 def _undecided(head: bytes) -> bool:
-    """Return whether `_detect` needs more of a text than this first part."""
+    """Return whether more input has to be read after the first bytes, ``head``, before the
+    text's encoding can be detected.
+    """
     if any(len(head) < len(mark) and mark.startswith(head) for mark, _ in _MARKS):
         return True
-    # In UTF-16, the first newline and the byte beside it tell.
+    # If the text may be UTF-16, detection needs the first newline and the byte after it.
     utf_16 = b"\0" in head or head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return utf_16 and b"\n" not in head[:-1] and len(head) < BLOCK_BYTES
 
@@ -157,10 +173,12 @@ def _undecided(head: bytes) -> bool:
 def _detect(head: bytes) -> tuple[bytes, str]:
     """Return the byte-order mark at the start of a text, which may be empty, and the text's encoding."""
     for mark, encoding in _MARKS:
-        # The name of a file may begin with the same bytes as a mark of UTF-16, where even a newline has a NUL byte.
+        # The input may be a list of file names whose first bytes only look like a UTF-16 byte-order mark. So also
+        # require a NUL byte, which every UTF-16 newline has.
         if head.startswith(mark) and (encoding == "utf-8" or b"\0" in head):
             return mark, encoding
-    # Programs on Windows also write UTF-16 without a mark. Its first newline tells, which has two bytes.
+    # Some Windows programs write UTF-16 without a byte-order mark. Detect that from the first newline, which has a
+    # NUL byte beside it in UTF-16.
     newline = head.find(b"\n")
     if newline > 0 and newline % 2 == 0 and head[newline + 1 : newline + 2] == b"\0" and 0 in head[1:newline:2]:
         return b"", "utf-16-le"

@@ -36,7 +36,7 @@ class ThreadQueue(Generic[T]):
 
     def __init__(self) -> None:
         self._items: queue.SimpleQueue[T] = queue.SimpleQueue()
-        # This lock is free if an item was added since a thread last waited.
+        # This lock serves as a wake-up flag: `put` releases it, and a waiting `get` blocks on acquiring it.
         self._arrived = threading.Lock()
         self._arrived.acquire()
 

@@ -53,15 +53,17 @@ class Algorithm:
 
     @property
     def to_agree_on(self) -> int:
-        """How much several programs must agree on to find the same nodes: 0, 1 or 2.
+        """How much configuration programs must share for this algorithm to map a key to the same node in all of them.
 
-        0 means the names of the nodes, 1 also their order, and 2 also the option ``capacity``.
+        0 means only the names of the nodes, 1 also their order, and 2 also the option ``capacity``.
         """
         return 2 if self.capacity else int(ALGORITHMS[self.algorithm].ordered)
 
     @property
     def abilities(self) -> int:
-        """How many of three features the algorithm has: weights, removal of any node, and ranges of hashes."""
+        """How many of these three features the hashing algorithm supports (0 to 3): weighted nodes, removal of any
+        node, and assignment of keys by hash ranges.
+        """
         kind = ALGORITHMS[self.algorithm]
         return sum((kind.weighted, kind.removes_any, self.ranges))
 
@@ -170,9 +172,9 @@ class RingFigures(NamedTuple):
 
 
 def shipped_ring_figures(nodes: int) -> tuple[int, dict[str, RingFigures]]:
-    """Return the shipped measurements that were made with about this many nodes.
+    """Return the benchmark results bundled with holdfast for the ring size that is closest to ``nodes`` nodes.
 
-    The result is the exact number of nodes, and the measurements of each consistent-hashing algorithm.
+    The result is the number of nodes used in that benchmark, and the measurements of each consistent-hashing algorithm.
     """
     tables = {int(one.title.split()[0].replace(",", "")): one for one in shipped.tables("placement", "All algorithms")}
     size = min(tables, key=lambda one: abs(math.log(one / nodes)))
@@ -183,7 +185,8 @@ def shipped_ring_figures(nodes: int) -> tuple[int, dict[str, RingFigures]]:
             def figure(column: str, row: str = one.title) -> float | None:
                 return table.figure(row, column)
 
-            most = table.numbers(one.title, "max / mean")  # the table has no value if too few keys were measured
+            # The column "max / mean" is empty if the benchmark used too few keys.
+            most = table.numbers(one.title, "max / mean")
             found[one.key] = RingFigures(
                 figure("get_node, hot, ns") or 0.0, figure("batch, cold, ns") or 0.0, figure("bytes / node") or 0.0,
                 figure("build ms") or 0.0, figure("remove ms") or 0.0,

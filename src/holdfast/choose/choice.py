@@ -20,9 +20,10 @@ SAME = 1.5
 
 @dataclass(frozen=True)
 class Rule(Generic[C]):
-    """A requirement that an option must meet to be recommended to the user.
+    """A requirement that an option, such as a lock service, must meet before the command
+    `holdfast choose` will recommend it.
 
-    ``broken`` returns the reason why it is not met, or None.
+    ``broken`` is a function that returns why a given option fails the requirement, or None if the option meets it.
     """
 
     title: str
@@ -31,10 +32,10 @@ class Rule(Generic[C]):
 
 @dataclass(frozen=True)
 class Criterion(Generic[C]):
-    """A value by which the options for a user are compared, such as a measured time.
+    """A measure, such as latency, by which `holdfast choose` ranks the candidates that it might recommend.
 
-    ``figure`` returns the value of an option, or None if there is none; such options rank last. ``shown`` formats a
-    value as text. With ``more``, higher values are better. Two values count as equal if the larger is at most
+    ``figure`` returns a candidate's value, or None if it has none; such candidates rank last. ``shown`` formats a value
+    as text. If ``more`` is true, higher values are better. Two values count as equal if the larger is at most
     ``tolerance`` times the smaller.
     """
 
@@ -45,14 +46,18 @@ class Criterion(Generic[C]):
     tolerance: float = 1.0
 
     def sort_key(self, candidate: C) -> float:
-        """Return a number by which the options for a user are sorted: the lower, the better."""
+        """Return the key that sorts a candidate (such as an engine to recommend) by this criterion. Lower is better,
+        and a candidate without a value comes last.
+        """
         figure = self.figure(candidate)
         if figure is None:
             return math.inf
         return -figure if self.more else figure
 
     def keeps(self, candidate: C, best: C) -> bool:
-        """Return whether an option is about as good as the best one by this criterion."""
+        """Return whether ``candidate`` scores as well as the top-ranked candidate ``best`` on this criterion, within a
+        tolerance. If so, it stays in the running for first place.
+        """
         figure, best_figure = self.figure(candidate), self.figure(best)
         if figure is None or best_figure is None:
             return figure is best_figure
@@ -61,16 +66,18 @@ class Criterion(Generic[C]):
         return worse <= better or larger <= self.tolerance * smaller
 
     def format_figure(self, candidate: C) -> str:
-        """Return the compared value of an option as text, or "not measured"."""
+        """Format the value that ``candidate`` has for this criterion, such as a time. Return
+        "not measured" if it has none.
+        """
         figure = self.figure(candidate)
         return "not measured" if figure is None else self.shown(figure)
 
 
 @dataclass(frozen=True)
 class RankedCandidate(Generic[C]):
-    """An option in a ranking for the user.
+    """One candidate, such as a lock service, in the ranked recommendations of `holdfast choose`.
 
-    ``behind`` says why it is not the first choice; it is empty for the first.
+    ``behind`` explains why it ranks behind the first choice; it is empty for the first choice itself.
     """
 
     candidate: C
@@ -79,7 +86,7 @@ class RankedCandidate(Generic[C]):
 
 @dataclass(frozen=True)
 class RefusedCandidate(Generic[C]):
-    """An option that does not meet all requirements of the user, and the reasons."""
+    """A candidate for a recommendation that was ruled out by the user's requirements, with the reasons."""
 
     candidate: C
     reasons: tuple[str, ...]
@@ -87,11 +94,11 @@ class RefusedCandidate(Generic[C]):
 
 @dataclass(frozen=True)
 class RankedChoice(Generic[C]):
-    """A ranking of options for the user.
+    """The ranked alternatives (lock services or hashing algorithms) from which `holdfast choose` recommends one.
 
-    ``ranked`` has the options that meet all requirements, the best first. ``refused`` has the others, beginning with
-    the one that misses the fewest requirements. ``criteria`` has the titles of the criteria by which options were
-    compared.
+    ``ranked`` lists the candidates that meet all of the user's requirements, best first. ``refused`` lists the others,
+    beginning with the one that misses the fewest requirements. ``criteria`` contains the titles of the criteria by
+    which the candidates were compared.
     """
 
     ranked: tuple[RankedCandidate[C], ...]
@@ -100,12 +107,16 @@ class RankedChoice(Generic[C]):
 
     @property
     def best(self) -> C | None:
-        """The recommended option; None if no option meets all requirements."""
+        """The highest-ranked candidate, which is recommended to the user; None if no
+        candidate meets all requirements.
+        """
         return self.ranked[0].candidate if self.ranked else None
 
     @property
     def runner_up(self) -> RankedCandidate[C] | None:
-        """The second best option, if there is one."""
+        """The candidate that ranks second among those that meet all requirements, or None
+        if there are fewer than two.
+        """
         return self.ranked[1] if len(self.ranked) > 1 else None
 
 

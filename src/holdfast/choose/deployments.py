@@ -47,9 +47,9 @@ LONGEST_TTL_S = 15.0
 class Deployment:
     """A way to run a lock service, such as a single Redis server or three etcd members.
 
-    ``servers`` is the number of servers to run. ``claim_lasts_s(ttl_s)`` returns for how many seconds the lock of a
-    dead holder can stay taken. ``death_noticed_s`` is after how many seconds the lock service itself notices the death
-    of a holder, or None if it does not.
+    ``servers`` is the number of servers to run. ``claim_lasts_s(ttl_s)`` returns how many seconds a lock can stay taken
+    after its holder has died. ``death_noticed_s`` is how many seconds the service itself needs to detect a holder's
+    death, or None if it cannot.
     """
 
     key: str
@@ -78,9 +78,8 @@ class Deployment:
         return self.claim_lasts_s(self.shortest_ttl_s) if self.death_noticed_s is None else self.death_noticed_s
 
     def ttl_for(self, takeover_s: float) -> float:
-        """Return the longest recommended lease with which another client gets a dead holder's lock in time.
-
-        ``takeover_s`` is the time limit in seconds.
+        """Return the longest recommended lease TTL that lets another client take over a dead holder's lock
+        within ``takeover_s`` seconds.
         """
         if not self.servers or self.needs_death_detection(takeover_s):
             return LONGEST_TTL_S
@@ -89,24 +88,30 @@ class Deployment:
         return max(next(fits, self.shortest_ttl_s), self.shortest_ttl_s)
 
     def needs_death_detection(self, takeover_s: float) -> bool:
-        """Return whether even the shortest lease is too long to replace a dead holder within ``takeover_s`` seconds.
+        """Return whether waiting for a dead holder's lease to expire takes over ``takeover_s`` seconds,
+        even with the shortest TTL.
 
-        The lock service then has to notice the death of the holder itself.
+        In that case, a timely takeover depends on the lock service itself detecting that the holder has died. The
+        result is always False for a service that cannot detect this.
         """
         return self.death_noticed_s is not None and takeover_s < self.claim_lasts_s(self.shortest_ttl_s)
 
     def kind_after(self, fault: str) -> str:
-        """Return what happens to locks after a fault: `KEPT`, `FORGETS` or `STOPS`."""
+        """Return how ``fault`` affects the locks of this deployment: they stay intact (`KEPT`), their latest changes
+        may be lost (`FORGETS`), or none can be acquired until someone repairs the service (`STOPS`).
+        """
         return self.faults[fault].kind
 
     @property
     def faults_survived(self) -> int:
-        """How many of the faults in `FAULTS` are overcome without human help."""
+        """The number of fault types in `FAULTS` that this deployment of a lock service survives
+        without human intervention.
+        """
         return sum(outcome.kind != STOPS for outcome in self.faults.values())
 
     @property
     def faults_without_loss(self) -> int:
-        """How many of the faults in `FAULTS` lose neither locks nor data."""
+        """The number of failure scenarios in `FAULTS` that this deployment survives without losing locks or data."""
         return sum(outcome.kind == KEPT for outcome in self.faults.values())
 
 

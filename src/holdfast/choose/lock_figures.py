@@ -10,7 +10,7 @@ from . import shipped
 
 @dataclass(frozen=True, slots=True)
 class LockFigures:
-    """The measured speed of a lock."""
+    """Benchmark results for locks on one kind of server, such as latency, throughput and takeover time."""
 
     round_trip_s: float
     """The time from a request to the server until its reply."""
@@ -30,9 +30,8 @@ class LockFigures:
     """The time from killing the holder until the next process has the lock, with a lease of ``ttl_s``."""
 
     def turns_per_s(self, hold_s: float) -> float:
-        """Return how many processes can hold the lock in a second, one after another.
-
-        Each process holds the lock for ``hold_s`` seconds.
+        """Return how many times per second the lock can change hands, if each process holds
+        it for ``hold_s`` seconds.
         """
         return 1 / (1 / self.handovers_per_s + hold_s)
 
@@ -56,6 +55,6 @@ class MeasuredLocks:
 
 
 def shipped_lock_figures() -> MeasuredLocks:
-    """Return the measured speeds of locks that are shipped with the package."""
+    """Return the lock benchmark results that are included in the holdfast package."""
     figures = shipped.load("deployments")["deployments"]
     return MeasuredLocks({key: LockFigures(**one) for key, one in figures.items()}, shipped.source("deployments"), {})

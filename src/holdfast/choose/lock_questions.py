@@ -115,7 +115,9 @@ QUESTIONS = (
 
 @dataclass(frozen=True, slots=True)
 class LockAnswers:
-    """The answers to all questions of `holdfast choose lock`, one field for each question."""
+    """The user's requirements for a lock, with one field for each question that the command
+    `holdfast choose lock` asks.
+    """
 
     machines: str
     double: str
@@ -140,5 +142,5 @@ class LockAnswers:
 
     @property
     def contended(self) -> bool:
-        """Whether several programs want the lock at the same moment."""
+        """Whether the user has answered that several programs will compete for the lock at the same time."""
         return self.contenders > 1

@@ -16,9 +16,9 @@ BATCH_MS = 5.0
 
 
 class LockingMode(Enum):
-    """A way to take the same lock again and again.
+    """A mode of acquiring the same lock repeatedly: by queueing on the server each time, or as a sticky lock.
 
-    A sticky lock stays with its process between two uses, until another process wants it.
+    A process keeps a sticky lock between uses, until another process wants it.
     """
 
     QUEUE = ""
@@ -27,14 +27,14 @@ class LockingMode(Enum):
 
     @property
     def title(self) -> str:
-        """The name of this way to take a lock, as it is shown to users."""
+        """The name of this locking mode as it is shown to users, such as "wait in the queue each time"."""
         return {"QUEUE": "wait in the queue each time", "STICKY": "sticky", "BATCH": "sticky, in batches of 5 ms"}[
             self.name
         ]
 
 
 class ModeOnDeployment(NamedTuple):
-    """A way to take a lock, and its measured speed on one lock service.
+    """A locking mode, such as queued or sticky, together with its measured speed on one lock service.
 
     Values that were not measured are None.
     """
@@ -47,17 +47,20 @@ class ModeOnDeployment(NamedTuple):
 
 
 def may_be_sticky(answers: LockAnswers) -> bool:
-    """Return whether a process may keep the lock between two uses, which saves time."""
+    """Return whether the user's answers to `holdfast choose lock` allow a sticky lock, which a process keeps
+    between two uses to save time.
+    """
     return answers.recipe == "lock" and answers.double != "token" and (answers.again == "same" or not answers.contended)
 
 
 def choose_mode(
     answers: LockAnswers, pair_s: float | None, turns_per_s: float | None, figures: LockFigures | None
 ) -> RankedChoice[ModeOnDeployment]:
-    """Rank the ways to take a lock by the user's answers.
+    """Rank the locking modes (queueing each time, sticky, or batched) by the user's answers to `holdfast choose lock`.
 
-    One way is to wait in the lock's queue each time. ``pair_s`` is the time to acquire and release a free lock.
-    ``turns_per_s`` is how many processes can hold it one after another in a second. Both include the network.
+    ``pair_s`` is the time to acquire and release a free lock. ``turns_per_s`` is how many processes per
+    second can hold it one after another. Both include network latency. ``figures`` are the benchmark results,
+    or None if there are none.
     """
     hold_s = answers.hold_ms / 1e3
     if figures is None:
@@ -77,7 +80,9 @@ def choose_mode(
 
 
 def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
-    """Return the rules by which the user's answers exclude some ways to take a lock."""
+    """Return the rules that exclude unsuitable locking modes, given the user's answers to the questions
+    of `holdfast choose lock`.
+    """
 
     def recipe(one: ModeOnDeployment) -> str | None:
         return "only lock() can be sticky" if one.mode is not LockingMode.QUEUE and answers.recipe != "lock" else None
@@ -113,7 +118,9 @@ def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
 
 
 def criteria(answers: LockAnswers) -> list[Criterion[ModeOnDeployment]]:
-    """Return the criteria that rank the ways to take a lock, the most important one first."""
+    """Return the criteria for ranking the locking modes, most important first, given the user's answers
+    to `holdfast choose lock`.
+    """
     again = Criterion[ModeOnDeployment]("time to take it again", lambda one: one.pair_s, duration, tolerance=SAME)
     turns = Criterion[ModeOnDeployment](
         "holders per second", lambda one: one.turns_per_s, number, more=True, tolerance=SAME

@@ -15,9 +15,10 @@ from .locking_modes import LockingMode, ModeOnDeployment, choose_mode, may_be_st
 
 
 class LockCandidate(NamedTuple):
-    """A way to run a lock service, with the speed that the user can expect. Speeds are None if nothing was measured.
+    """A deployment that `holdfast choose lock` may recommend, with the speed that the user can expect from it.
 
-    ``pair_s`` is the time to acquire and release a free lock, including the user's network.
+    ``pair_s`` is the time to acquire and release a free lock, including the user's network latency. The speeds are
+    None if nothing was measured.
     """
 
     deployment: Deployment
@@ -43,7 +44,11 @@ class LockAdvice:
 
 
 def candidates(answers: LockAnswers, measured: MeasuredLocks) -> list[LockCandidate]:
-    """Return all ways to run a lock service, with their expected speeds."""
+    """Return every kind of lock server deployment that could be recommended, with its estimated speed for this user.
+
+    ``answers`` are the user's answers to the questions of `holdfast choose lock`, and ``measured``
+    has the benchmark results.
+    """
     found: list[LockCandidate] = []
     for one in DEPLOYMENTS:
         figures = measured.of(one.key)
@@ -64,7 +69,7 @@ def _setup_steps(one: Deployment, answers: LockAnswers) -> int:
 
 
 def rules(answers: LockAnswers) -> list[Rule[LockCandidate]]:
-    """Return the requirements for a lock service that follow from the user's answers."""
+    """Return the requirements that a lock service must meet, given the user's answers to ``holdfast choose lock``."""
 
     def of(title: str, broken: Callable[[Deployment], str | None]) -> Rule[LockCandidate]:
         return Rule(title, lambda candidate: broken(candidate.deployment))
@@ -155,13 +160,19 @@ def criteria(answers: LockAnswers) -> list[Criterion[LockCandidate]]:
 
 
 def describe_setup(setup_steps: float) -> str:
-    """Describe what a user still has to set up: "nothing", "a setting", or a number of servers."""
+    """Describe what a user still has to set up before a lock service can be used: "nothing", "a
+    setting", or a number of servers.
+    """
     servers = int(setup_steps) - 1
     return ("nothing", "a setting")[int(setup_steps)] if servers < 1 else f"{servers} server{'s' * (servers > 1)}"
 
 
 def advise(answers: LockAnswers, measured: MeasuredLocks) -> LockAdvice:
-    """Recommend a lock service, and a way to take the lock, according to the user's answers."""
+    """Recommend a lock server deployment, a locking mode (such as sticky) and a lease length.
+
+    ``answers`` are the user's answers to the questions of `holdfast choose lock`, and ``measured``
+    has the benchmark results.
+    """
     choice = choose(candidates(answers, measured), rules(answers), criteria(answers))
     best = choice.best
     if best is None:
@@ -173,7 +184,10 @@ def advise(answers: LockAnswers, measured: MeasuredLocks) -> LockAdvice:
 
 
 def _site_warnings(answers: LockAnswers, best: Deployment | None) -> list[str]:
-    """Return what to do about the loss of a data centre. ``best`` is None if no deployment is suitable."""
+    """Return advice for the user on how locks can cope with the loss of a data centre.
+
+    ``best`` is the recommended deployment, or None if none is suitable.
+    """
     found: list[str] = []
     if answers.site_loss == "continue" and answers.sites != "3":
         found.append(

@@ -75,9 +75,10 @@ def measure(
 
 
 def with_session_ttl(url: str) -> str:
-    """Return a ZooKeeper URL with a short ``ttl_s``, so that it is soon known how long a lock outlives its holder.
+    """Return the ZooKeeper URL with its ``ttl_s`` option set to a short time.
 
-    On ZooKeeper the URL decides how long all leases last.
+    On ZooKeeper, this option sets the length of all leases. A short one speeds up the benchmark that measures how long
+    a lock stays taken after its holder has died.
     """
     bare = "&".join(
         part

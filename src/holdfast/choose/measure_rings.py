@@ -45,9 +45,8 @@ PRESETS: Mapping[str, Callable[[Mapping[str, Node]], Placement]] = {
 
 
 def maker(key: str, nodes: Mapping[str, Node]) -> Callable[[], Placement]:
-    """Return a function that assigns keys to ``nodes`` with the algorithm ``key``, in a new placement object.
-
-    The placement has the recommended options of the algorithm.
+    """Return a factory that builds a new `Placement` of ``nodes``, using the algorithm named ``key``
+    with its recommended options.
     """
     if key in PRESETS:
         return lambda: PRESETS[key](nodes)
@@ -114,10 +113,14 @@ def _one_by_one(placement: Placement, keys: Sequence[Key]) -> None:
 
 
 def _excess(placement: Placement, keys: Sequence[Key], *, sampled: bool) -> float:
-    """Return the load of the busiest node, divided by its load with a perfect algorithm."""
+    """Measure how unevenly a placement algorithm spreads ``keys`` over its nodes.
+
+    Return the load of the busiest node, divided by the load that the busiest node has with an ideal algorithm.
+    """
     if sampled and isinstance(placement, HashRing):
         return _busiest(balance(placement))
-    # Even a perfect algorithm does not spread random keys evenly, so compare with its result.
+    # Even a perfect algorithm spreads a finite sample of keys unevenly. So the baseline for the comparison is a random
+    # assignment of the same number of keys.
     weights = [node.weight for node in placement.nodes.values()]
     even = Counter(random.Random(5).choices(list(placement.nodes), weights, k=len(keys)))
     found = Counter(placement.locate(keys))
@@ -129,10 +132,10 @@ def _busiest(shares: Balance) -> float:
 
 
 def _changes(placement: Placement, keys: Sequence[Key]) -> tuple[float, float, float]:
-    """Measure what happens when a node is removed.
+    """Measure the cost of removing a node from a consistent-hashing placement.
 
-    Returns the median time in milliseconds, how many keys moved for each key that had to move, and the share of the
-    moved keys that moved without need.
+    Return the median time of a removal in milliseconds, the ratio of keys that moved to keys that had to move, and the
+    fraction of the moved keys that moved unnecessarily.
     """
     if len(placement) < 2:
         return 0.0, 1.0, 0.0

@@ -35,9 +35,9 @@ class Question:
         return "--" + self.name.replace("_", "-")
 
     def parse(self, text: str) -> Any:
-        """Convert a user's text to an answer.
+        """Parse the text that a user entered as the answer to this question.
 
-        Raises `Misuse`, which lists the valid answers, if the text is none of them.
+        Raises `Misuse`, with a list of the valid answers, if the text is not one of them.
         """
         if not self.choices:
             return self._number(text)
@@ -45,7 +45,7 @@ class Question:
         for word in words:
             if word not in self.choices and not (self.multiple and word == NOTHING):
                 known = [*self.choices, *[NOTHING] * self.multiple]
-                raise Misuse(f"{word!r} is not one of {', '.join(known)}")
+                raise Misuse(f"{word!r} is not one of the valid answers: {', '.join(known)}")
         return frozenset(words) - {NOTHING} if self.multiple else words[0]
 
     def _number(self, text: str) -> float:
@@ -58,7 +58,7 @@ class Question:
         return number
 
     def format(self, answer: Any) -> str:
-        """Return an answer as text, as a user would type it."""
+        """Format an answer to this question of `holdfast choose` the way a user would type it on the command line."""
         if self.multiple:
             return ",".join(one for one in self.choices if one in answer) or NOTHING
         return answer if isinstance(answer, str) else f"{answer:g}"
@@ -68,17 +68,22 @@ NOTHING = "nothing"
 
 
 def as_flags(questions: Iterable[Question], answers: Any) -> dict[str, str]:
-    """Return the command-line flags that give these answers, with their values."""
+    """Convert a user's ``answers`` to the ``questions`` of `holdfast choose` into the equivalent command-line options.
+    Return a dict that maps each option to its value.
+    """
     return {question.flag: question.format(getattr(answers, question.name)) for question in questions}
 
 
 def with_defaults(questions: Sequence[Question], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the given answers, and the default answers to all other questions.
+    """Return an answer to each of the questions of `holdfast choose`: the user's answer from
+    ``given``, or else the default.
 
     Raises `Misuse` if a question without a default is not answered.
     """
     missing = [one for one in questions if one.default is None and one.name not in given]
     if missing:
         needed = (f"{one.flag} {'|'.join(one.choices) or 'N'} ({one.text})" for one in missing)
-        raise Misuse(f"add {' and '.join(needed)}; all other flags have defaults, see --help")
+        raise Misuse(
+            f"a required flag is missing: add {' and '.join(needed)}; all other flags have defaults (see --help)"
+        )
     return {one.name: given.get(one.name, one.default) for one in questions}

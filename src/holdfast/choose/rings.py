@@ -135,7 +135,9 @@ class RingAdvice:
 
 
 class RingMeasured(NamedTuple):
-    """Measurements of consistent-hashing algorithms with a certain number of nodes, and where they come from."""
+    """Benchmark results of the consistent-hashing algorithms for one number of nodes, together with
+    the source of these results.
+    """
 
     nodes: int
     figures: Mapping[str, RingFigures]
@@ -233,7 +235,9 @@ OTHERS = {
 
 
 def criteria(answers: RingAnswers) -> list[Criterion[RingCandidate]]:
-    """Return the criteria that rank the suitable algorithms, the most important one first."""
+    """Return the criteria for ranking consistent-hashing algorithms, most important first. The preference that the user
+    stated in ``answers`` determines which criteria apply, and their order.
+    """
     agree = Criterion[RingCandidate](
         "what programs must agree on", lambda one: one.algorithm.to_agree_on, lambda number: AGREED[int(number)]
     )

@@ -23,7 +23,7 @@ class FigureSource(NamedTuple):
 
 
 class MeasuredTable(NamedTuple):
-    """A table of measurements from the documentation."""
+    """A table of benchmark results from holdfast's documentation, as shipped with the package."""
 
     section: str
     title: str
@@ -31,9 +31,9 @@ class MeasuredTable(NamedTuple):
     rows: Mapping[str, list[Number]]
 
     def figure(self, row: str, column: str) -> float | None:
-        """Return the number in a cell of the table, or None if the cell is empty.
+        """Return the measured value at this row and column of the table, or None if there is none.
 
-        If the cell has several numbers, the first one is returned, which is their median.
+        If the table gives several numbers there, return the first, which is the median.
         """
         values = self.numbers(row, column)
         return values[0] if values else None
@@ -59,12 +59,16 @@ def source(name: str) -> FigureSource:
 
 
 def tables(name: str, section: str = "") -> Iterator[MeasuredTable]:
-    """Yield the tables in the data file ``name``, or only those in one section."""
+    """Yield the tables of measurements in ``name``, a data file shipped with the package. If ``section`` is given,
+    yield only the tables in that section.
+    """
     for one in load(name)["tables"]:
         if section in ("", one["section"]):
             yield MeasuredTable(one["section"], one["title"], one["columns"], one["rows"])
 
 
 def table(name: str, section: str, title: str = "") -> MeasuredTable:
-    """Return the table with this section and title from the data file ``name``."""
+    """Return the table of benchmark results with this section and title, from the data file
+    ``name`` that ships with holdfast.
+    """
     return next(one for one in tables(name, section) if one.title == title)

@@ -26,12 +26,14 @@ ONLY_WHILE_HELD = ("renewed", "wanted")
 
 
 class Event(NamedTuple):
-    """One event in the life of a lease, from the first attempt until the end.
+    """An event in the lifecycle of a lease, as passed to hooks. A lifecycle runs from the first attempt to
+    acquire the lease until its end.
 
-    The events of one life come in this order: ``waiting? (held (renewed | unsure | wanted)* END | gave_up | refused)``.
-    ``elapsed_s`` is the time since the attempt began. In the events after ``held``, it is the time since then.
+    The events come in this order, written as a regular expression:
+    ``waiting? (held (renewed | unsure | wanted)* END | gave_up | refused)``. ``elapsed_s`` is the time since the
+    attempt began or, in the events after ``held``, the time since ``held``.
 
-    The kinds::
+    The values of ``kind``::
 
         waiting      another client holds the lock, so this one waits (at most once)
         gave_up      not acquired: the attempt timed out, was cancelled, or failed, or the client was closed
@@ -45,9 +47,10 @@ class Event(NamedTuple):
         lost         END: the lease ended before its holder released it
         detached     END: the lease was detached, so that another process can attach it
 
-    Each life has exactly one last event. Only a process that dies, and the child of a fork, report no more events. If a
-    process keeps a sticky lock, each time that the lock is acquired is a life of its own. Those that hold the lock
-    share one claim and token. One that waits for another thread or task of the same process has no claim yet.
+    Each lifecycle has exactly one final event, except in a process that dies and in a forked child, which report no
+    more events. For a sticky lock (one whose lease the process keeps between uses), each acquisition is a lifecycle of
+    its own. The acquisitions that get the lock share one claim (entry in the lock's queue) and one token. An
+    acquisition that still waits for another thread or task of the same process has no claim yet.
     """
 
     kind: str
@@ -76,7 +79,8 @@ It should return quickly. Errors that it raises are logged and ignored."""
 
 
 _ids = itertools.count(1)
-# ``postponed`` has events that happened during a hook, which this thread reports after the hook.
+# The attribute ``postponed`` of this thread-local object holds the events that occur while the thread is running a
+# hook. They are delivered after that hook returns.
 _this_thread = threading.local()
 
 
@@ -95,21 +99,25 @@ class LeaseLife:
         self._hooks = hooks
         self._engine = engine
         self._now = now
-        self._since = now()  # when the attempt began, and later when the lease was held
+        # This is the start time of the current phase: first of the attempt to acquire the
+        # lease, and later of holding it.
+        self._since = now()
         self._reported: set[str] = set()
         self._is_over = False
         self._steps: deque[tuple[str, Turnstile, Claim, int, str]] = deque()
         self._delivering = threading.Lock()
 
     def step(self, kind: str, turnstile: Turnstile, claim: Claim, token: int, why: str = "") -> None:
-        """Report an event to the hooks.
+        """Report an event in the life of this lease, of a ``kind`` such as "held" or "released", to the client's
+        hooks (monitoring callbacks).
 
         If another thread is running the hooks at the moment, that thread delivers this event, too.
         """
         self._steps.append((kind, turnstile, claim, token, why))
         postponed: deque[LeaseLife] | None = getattr(_this_thread, "postponed", None)
         if postponed is not None:
-            # A signal handler has interrupted a hook, which may hold locks. So this event is reported after the hook.
+            # This thread is already running a hook (a monitoring callback), which a signal handler has interrupted. The
+            # hook may hold locks, so report this event only after it has returned.
             postponed.append(self)
             return
         postponed = _this_thread.postponed = deque[LeaseLife]((self,))
@@ -141,11 +149,17 @@ class LeaseLife:
             try:
                 hook(event)
             except Exception:
-                log.exception("a hook raised an error for the event %s of %s", kind, turnstile.address)
+                log.exception("a hook raised an error while handling the event %s of %s", kind, turnstile.address)
 
     def _next_kind(self, kind: str) -> str:
-        """Return the name under which to report an event, or '' to skip the event."""
-        # Several threads report events, so one may come twice, or too late, such as "gave_up" for a lease that is held.
+        """Return which kind of event the hooks should receive when ``kind`` is reported for this lease, or '' to drop a
+        duplicate or out-of-order event.
+
+        The result is usually ``kind`` itself, unless that contradicts earlier events. For example, "gave_up" becomes
+        "released" if the lease was held.
+        """
+        # Several threads report a lease's events, so an event can arrive twice or out of order. For example, "gave_up"
+        # can arrive when the lease is already held.
         held = "held" in self._reported
         if self._is_over:
             return ""

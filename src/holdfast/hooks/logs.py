@@ -13,10 +13,10 @@ LEVELS = {"lost": logging.ERROR, "unsure": logging.WARNING, "gave_up": logging.I
 
 
 class LeaseLogRecord(logging.LogRecord):
-    """A log record about an `Event`, whose fields have the event's values as text and numbers.
+    """A log record for a lease `Event`, with the event's values as plain string and number attributes.
 
-    Formatters for structured logs write all that is in the record's ``__dict__``. The event itself is kept outside of
-    it, since they cannot write objects, and structlog calls the message ``event``.
+    Structured log formatters write everything in a record's ``__dict__``. The `Event` object is kept in a slot instead,
+    because they cannot serialize it, and because structlog uses the name ``event`` for the message.
     """
 
     __slots__ = ("event",)
@@ -49,7 +49,8 @@ def log_events(event: Event) -> None:
         log.name, level, file, line, "%s %s token=%d claim=%s after %.3f s%s", args, None, function, _fields(event)
     )
     record = LeaseLogRecord.__new__(LeaseLogRecord)
-    record.__dict__.update(made.__dict__)  # with the fields that the application's own record factory may have added
+    # Copy all fields, including any that the application's own log record factory has added.
+    record.__dict__.update(made.__dict__)
     record.event = event
     log.handle(record)
 

@@ -37,7 +37,7 @@ class Prometheus:
                 "holdfast_leases_waiting",
                 "Claims that wait in a queue.",
                 labels,
-                # If several processes share a registry, add up the values of those that still run.
+                # In prometheus_client's multiprocess mode, report the sum over all processes that are still alive.
                 multiprocess_mode="livesum",
                 registry=registry,
             )

@@ -22,11 +22,12 @@ Key = tuple[str, ...]
 
 
 class SeriesKeys:
-    """Chooses the metrics' labels for an event: engine, kind of lock, and the user's label.
+    """A callable that returns the metric labels for a lock event: the engine, the kind of lock, and
+    optionally a user-defined label.
 
     The name of a lock is never used as a label. Names often contain ids (``invoice:42``), and each new name would
-    create time series that are never removed. The user's function makes a label from the name. After the first 200
-    labels, events with further ones are counted as ``other``, so that the memory stays limited.
+    create time series that are never removed. Instead, the user's function ``label`` maps a lock's name to a label. To
+    limit memory use, only the first 200 distinct labels are kept; any further ones are replaced by ``other``.
     """
 
     def __init__(self, label: Label | None) -> None:

@@ -22,7 +22,7 @@ ATTRIBUTES = ("holdfast.engine", "holdfast.kind", "holdfast.name")
 
 
 class OpenTelemetrySeries:
-    """How often each event happened to leases that have the same OpenTelemetry attributes."""
+    """The counters of lease events, such as acquisitions and losses, for one set of OpenTelemetry attributes."""
 
     __slots__ = ("attributes", "events", "held", "waiting")
 
@@ -33,7 +33,7 @@ class OpenTelemetrySeries:
 
 
 class OpenTelemetry:
-    """The hook that reports leases to OpenTelemetry, as spans and metrics."""
+    """A hook (an event callback of a client) that reports lock activity to OpenTelemetry, as spans and metrics."""
 
     def __init__(
         self, tracer_provider: TracerProvider | None, meter_provider: MeterProvider | None, label: Label | None
@@ -41,7 +41,7 @@ class OpenTelemetry:
         self._keys = SeriesKeys(label)
         self._series: dict[Key, OpenTelemetrySeries] = {}
         self._lock = threading.RLock()
-        self._holds: dict[int, Span] = {}  # maps `Event.life` to the span of the held lease
+        self._holds: dict[int, Span] = {}  # the span of each held lease, by the lease's id (`Event.life`)
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(after_in_child=self._forget)
         self._tracer = get_tracer("holdfast", __version__, tracer_provider)
@@ -70,7 +70,9 @@ class OpenTelemetry:
         self._trace(event)
 
     def _forget(self) -> None:
-        """Forget all spans and counts in a forked child process, because the leases belong to its parent."""
+        """Discard the OpenTelemetry spans and counts that a forked child inherited, since they
+        describe its parent's leases.
+        """
         self._lock = threading.RLock()
         self._holds.clear()
         self._series.clear()
@@ -133,7 +135,9 @@ class OpenTelemetry:
                 holding.add_event(kind, {"holdfast.why": event.why} if event.why else None)
 
     def _span(self, what: str, event: Event, start_ns: int) -> Span:
-        """Start a span for a lease. Its parent is the current span of the code that acquires the lease."""
+        """Start an OpenTelemetry span for a lease, as a child of the span that is active in the
+        code that acquires the lock.
+        """
         turnstile = event.turnstile
         attributes: dict[str, str | int | float] = {
             "holdfast.engine": event.engine,

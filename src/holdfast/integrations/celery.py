@@ -87,7 +87,10 @@ def locked(
 
     def decorate(function: Callable[P, R]) -> Callable[P, R | None]:
         if not _is_plain(function):
-            raise Misuse(f"@locked goes below @app.task and takes a plain function, not {function!r}")
+            raise Misuse(
+                f"@locked goes below @app.task and takes a plain function, not {function!r}; check the order of "
+                "the decorators"
+            )
         namer = call_namer(name, function)
 
         @functools.wraps(function)
@@ -129,16 +132,22 @@ def locked(
 
 
 def _run_later(task: Any, reason: Exception) -> None:
-    """Send the running task to the broker again, and end this run by raising Celery's ``Retry``.
+    """Requeue the running Celery task at the broker with a delay, and end this run by raising Celery's ``Retry``.
 
-    `Task.retry` would count this as one of the task's own retries. If the broker does not take the task, return.
+    Unlike `Task.retry`, this does not use up one of the task's own retries. If the broker does not accept the
+    task, return without raising.
     """
     delay_s = task.default_retry_delay
     again = task.signature_from_request(countdown=delay_s)
     try:
         again.apply_async()
     except Exception as error:
-        log.warning("the broker did not take the task %s, which waits in its worker instead: %s", task.name, error)
+        log.warning(
+            "the broker did not take the task %s back for a later retry, so the task will wait for its lock in "
+            "this worker instead: %s",
+            task.name,
+            error,
+        )
     else:
         raise _exceptions.Retry(exc=reason, when=delay_s, sig=again)
 
@@ -167,15 +176,17 @@ def _call_with_lease(lease: Lease, function: Callable[P, R], *args: P.args, **kw
 
 
 def _left_by_dead_worker(client: Client, name: str, task_id: str) -> float:
-    """Return for how many more seconds a dead worker may still hold the lock ``name``.
+    """Return for how many more seconds the lock ``name`` may stay held by an earlier run of this task,
+    whose worker may have died.
 
-    Celery delivers the task of a dead worker again, with the same ``task_id``. Return 0 if another task holds the lock.
+    Celery redelivers the task of a dead worker with the same ``task_id``. Return 0 if no task
+    with this id holds the lock.
     """
     if not task_id:
         return 0.0
     session = client.session
     found = drive(session.call(session.engine.look(Turnstile("lock", name, 1))))
-    # The holder may still be alive, and then renews its lease before this time.
+    # The worker that holds the lock may in fact be alive, in which case it renews the lease before this time is up.
     return max((claim.remaining_s for claim in found.admitted if claim.payload == task_id.encode()), default=0.0)
 
 

@@ -48,8 +48,8 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         name = app.conf.get("holdfast_beat") or f"celery-beat:{app.main}"
         if name == "celery-beat:None" and not options.get("lazy"):
             log.warning(
-                "this Celery application has no name, and would share its leader with all others that have none on the "
-                "same engine: set app.conf.holdfast_beat"
+                "this Celery application has no name, so its beat would share one leader election with all "
+                "other unnamed applications on the same engine: set app.conf.holdfast_beat to a unique name"
             )
         self._client = connect(url, scope=None if url else "fleet")
         self._election = self._client.election(name, app.conf.get("holdfast_beat_ttl_s"))
@@ -66,7 +66,10 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         return f"    . leader -> {self._election.name} on {self._client.capabilities.engine}"
 
     def tick(self, *args: Any, **options: Any) -> float:
-        """Send a task if one is due, and return the seconds until the next call."""
+        """Run one iteration of Celery beat: send a task if one is due and this process is the leader.
+
+        Return the number of seconds to wait before the next iteration.
+        """
         with self._tick_lock:
             return self._tick(*args, **options)
 
@@ -83,7 +86,9 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
             # Celery expects tick() to return from time to time, even in a process that does not lead.
             return 0.0
         except HoldfastError as trouble:
-            log.warning("Celery beat sends no tasks now, and tries again in %g s: %s", RETRY_S, trouble)
+            log.warning(
+                "because of an error, Celery beat sends no tasks now, and tries again in %g s: %s", RETRY_S, trouble
+            )
             if isinstance(trouble, (LeaseLost, StaleToken)):
                 self._leadership = None
             return RETRY_S
@@ -111,11 +116,14 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         if not self._ticking and self._leadership is not None:
             leadership, self._leadership = self._leadership, None
             with contextlib.suppress(HoldfastError):
-                # The schedule is not stored, because the interrupted task may not have been sent.
+                # Resign without saving the schedule, because it could mark a task as sent although the
+                # shutdown interrupted its sending.
                 leadership.resign()
 
     def _on_hand_over(self, request: HandOverRequest) -> None:
-        """Resign between two ticks, since somebody asks that another scheduler leads."""
+        """Give up the leadership because another process has requested a hand-over. If Celery beat is sending tasks in
+        ``tick()``, wait for that to finish first.
+        """
         with self._tick_lock:
             leadership, self._leadership = self._leadership, None
             if leadership is not None:
@@ -128,13 +136,14 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
 
     def _campaign(self) -> None:
         """Wait until this scheduler is elected, and continue the schedule where the last leader stopped."""
-        log.info("Celery beat stands by until it is elected for %s", self._election.name)
+        log.info("Celery beat stands by, and sends no tasks until it is elected the leader of %s", self._election.name)
         leadership = self._election.campaign(timeout_s=self.max_interval)
         cell = self._client.cell(f"{self._election.name}/schedule").open(leadership)
         self._written = {name: (count, at) for name, (count, at) in json.loads(cell.value or b"{}").items()}
         for name, (count, at) in self._written.items():
             entry = self.schedule.get(name)
-            # A higher count here means that this process sent the task but could not store that.
+            # Adopt the stored run count and time, unless this process's own count is higher. That means it sent the
+            # task but failed to record it.
             if entry is not None and count >= entry.total_run_count:
                 entry.total_run_count, entry.last_run_at = (
                     count,
@@ -144,7 +153,8 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         self._leadership, self._cell = leadership, cell
         if leadership.can_hand_over:
             leadership.on_hand_over(self._on_hand_over)
-        # The schedule is stored now, so that the next leader counts a new entry's interval from this moment.
+        # Store the schedule at once, so that the next leader also counts the interval of a newly added
+        # periodic task from this moment.
         self._write()
         log.info("Celery beat leads %s now, and sends its tasks (token %d)", self._election.name, leadership.token)
 

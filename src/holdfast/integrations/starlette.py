@@ -66,10 +66,14 @@ def client(connection: HTTPConnection) -> aio.Client:
     try:
         return connection.state.holdfast  # type: ignore[no-any-return]
     except AttributeError:
-        raise Misuse("this application has no client of holdfast: make it as FastAPI(lifespan=lifespan(url))") from None
+        raise Misuse(
+            "this application has no holdfast client: create the application with holdfast's lifespan, as in "
+            "FastAPI(lifespan=lifespan(url))"
+        ) from None
 
 
-# FastAPI calls other functions in its thread pool, where they wait for each blocking handler. A client can be awaited.
+# Mark `client` as a coroutine function. Otherwise FastAPI would call it in its thread pool, where it would have to
+# queue behind blocking handlers. This works because the client that it returns is awaitable.
 if sys.version_info >= (3, 12):
     inspect.markcoroutinefunction(client)
 else:
@@ -77,7 +81,8 @@ else:
 
 
 async def _refuse(connection: HTTPConnection, error: Exception) -> JSONResponse | None:
-    """Return the response for a request without its lock: 409 if the lock is taken, else 503.
+    """Return the HTTP error response for a request whose handler could not acquire a lock: 409 if
+    the lock is taken, else 503.
 
     The header ``Retry-After`` asks the client to try again in a second.
     """

@@ -104,7 +104,9 @@ class CorruptHistory(HoldfastError, ValueError):
 
 
 class Writer:
-    """Writes the events of one process to a file in ``folder``."""
+    """A writer that appends the events of one test process to a JSON Lines file in ``folder``. ``who``
+    is the name of that process.
+    """
 
     # Threads may share a writer. An event that was written is not lost if the process is killed. A process that is
     # started again writes a new file, such as `w3-2.jsonl` after `w3.jsonl`.
@@ -114,9 +116,10 @@ class Writer:
         self.path, self._file = _create(Path(folder), who)
 
     def __call__(self, what: str, *, at: float | None = None, **fields: Any) -> Event:
-        """Write an event of the kind ``what`` to the file of recorded events, and return it.
+        """Append an event of the kind ``what``, with the given ``fields``, to this process's history
+        file, and return the event.
 
-        ``at`` is the time of the event, by default now. ``who`` names its process, by default this one.
+        ``at`` is the time of the event, by default now. A field ``who`` names the event's process, by default this one.
         """
         event: Event = {"at": now() if at is None else at, "what": what, "who": self.who, **fields}
         line = to_line(event)
@@ -135,7 +138,7 @@ def _create(folder: Path, who: str) -> tuple[Path, int]:
             return path, os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o600)
         except FileExistsError:
             continue
-    raise FileExistsError(f"{folder}: there are too many files of {who}: use a new folder")
+    raise FileExistsError(f"{folder} already has too many files with the recorded events of {who}: use a new folder")
 
 
 def to_line(event: Mapping[str, Any]) -> bytes:
@@ -153,7 +156,7 @@ class History:
 
     @property
     def start(self) -> Event:
-        """The recorded event that describes the test; an empty dictionary if this event is missing."""
+        """The test's "start" event, which describes how the test was set up, or an empty dict if none was recorded."""
         for event in self.events:
             if event["what"] == "start":
                 return event
@@ -197,7 +200,7 @@ def by_time(events: Iterable[Event]) -> list[Event]:
 
 
 def of_keys(events: Iterable[Event], owns: Callable[[str], bool]) -> Iterator[Event]:
-    """Yield only the recorded events about certain keys, and those without a key."""
+    """Filter recorded events: yield those about keys for which ``owns(key)`` is true, and those that concern no key."""
     calls: set[Any] = set()
     for event in events:
         if "key" in event:
@@ -236,7 +239,7 @@ def from_line(line: bytes) -> Event:
     except json.JSONDecodeError as trouble:
         raise ValueError(f"not JSON ({trouble.msg} at column {trouble.colno})") from None
     except RecursionError:
-        raise ValueError("its JSON is nested too deeply") from None
+        raise ValueError("the line's JSON is nested too deeply") from None
     if not isinstance(event, dict):
         raise ValueError("an event must be a JSON object")
     check(event)  # pyright: ignore[reportUnknownArgumentType]
@@ -250,12 +253,14 @@ def check(event: Event) -> None:
         raise ValueError(f"'at' must be a number of seconds, not {at!r}")
     kind = KINDS.get(what) if isinstance(what, str) else None
     if kind is None:
-        raise ValueError(f"'what' must be one of {', '.join(KINDS)}, not {what!r}")
+        raise ValueError(f"the field 'what' of a recorded event must be one of {', '.join(KINDS)}, not {what!r}")
     for name, types in kind.items():
         if name not in event:
-            raise ValueError(f"an event of kind {what!r} must have {name!r}")
+            raise ValueError(
+                f"an event of kind {what!r} must have {name!r}, but this field is missing from the recorded event"
+            )
         if types is not ANY and type(event[name]) not in types:
-            raise ValueError(f"{name!r} of {what!r} must be {_names(types)}, not {event[name]!r}")
+            raise ValueError(f"the field {name!r} of a {what!r} event must be {_names(types)}, not {event[name]!r}")
     for name, types in OPTIONAL.items():
         value = event.get(name)
         if value is not None and type(value) not in types:
@@ -266,7 +271,8 @@ def check(event: Event) -> None:
         types = FINALS.get(event.get("of"), ANY)
         if types is not ANY and type(event["value"]) not in types:
             raise ValueError(
-                f"the 'value' of a 'final' event of {event['of']} must be {_names(types)}, not {event['value']!r}"
+                f"in the test's history, the 'value' of a 'final' event of {event['of']} must be "
+                f"{_names(types)}, not {event['value']!r}: correct the recorded event"
             )
 
 
@@ -277,7 +283,8 @@ def _check_start(start: Event) -> None:
     each: list[Any] = list(capacity.values()) if isinstance(capacity, dict) else [capacity]  # pyright: ignore[reportUnknownArgumentType, reportUnknownMemberType]
     if not all(type(of) is int and of > 0 for of in each):
         raise ValueError(
-            f"'capacity' must be a whole number above 0, or an object with one for each key, not {capacity!r}"
+            "'capacity' must be a whole number above 0, or a JSON object that maps each lock's key to such a "
+            f"number, not {capacity!r}"
         )
 
 

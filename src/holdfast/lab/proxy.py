@@ -34,7 +34,9 @@ class ProxiedConnection:
         self.down.set()
 
     def silence(self, way: Way = "both") -> None:
-        """Stop forwarding data without closing the connection."""
+        """Stop forwarding data in the direction ``way`` ("up" to the server, "down" to the client, or "both"),
+        without closing the connection.
+        """
         if way != "down":
             self.up.clear()
         if way != "up":
@@ -58,7 +60,8 @@ class ProxiedConnection:
             await self.up.wait()
             self.server.write(data)
         if not self.held:
-            # The server's side stays open if a request was held back, because the request will be sent there.
+            # Close the connection to the server, unless the proxy is holding back a request that it will
+            # send on that connection later.
             self.server.close()
 
     async def downwards(self, reader: asyncio.StreamReader) -> None:
@@ -84,17 +87,23 @@ class ProxiedConnection:
 
 
 def every(connection: ProxiedConnection) -> bool:
-    """Return True, to select all connections of the proxy for a fault."""
+    """Return True for any connection. Use this as the filter when a fault should affect all
+    of the proxy's connections.
+    """
     return True
 
 
 def existing(connection: ProxiedConnection) -> bool:
-    """Return whether a connection was already open when the fault began."""
+    """Return True, to select all currently open connections of the proxy for a fault. Unlike with `every`, later
+    connections are not affected.
+    """
     return True
 
 
 def listening(connection: ProxiedConnection) -> bool:
-    """Return whether the client has subscribed to notifications on this connection."""
+    """Return whether a connection through the test proxy is one on which a client has subscribed to
+    the server's notifications.
+    """
     return connection.carries_signals
 
 
@@ -140,7 +149,10 @@ class TcpProxy:
             await asyncio.gather(connection.upwards(reader), connection.downwards(up))
 
     def rule_for(self, data: bytes) -> str:
-        """Return how to disturb a request: "hold" it back, "swallow" its reply, or "" for neither."""
+        """Return the fault that this proxy should inject for the request ``data``.
+
+        The result is "hold" (delay the request), "swallow" (drop its reply), or "" (forward it normally).
+        """
         # A rule is removed after it has affected one request.
         for rule in self._rules:
             if rule[0] in data:
@@ -148,7 +160,7 @@ class TcpProxy:
                 return rule[1]
         return ""
 
-    # -- faults
+    # The following methods inject network faults into the proxied connections, or end them.
 
     def cut(self, which: Callable[[ProxiedConnection], bool] = every) -> None:
         """Reset all connections of the proxy, or only those for which ``which(connection)`` is true."""
@@ -166,7 +178,10 @@ class TcpProxy:
             await asyncio.sleep(self._delay_s)
 
     def silence(self, which: Callable[[ProxiedConnection], bool] = every, way: Way = "both") -> None:
-        """Stop forwarding data on some connections, without closing them."""
+        """Stop forwarding data, without closing anything, on the connections for which ``which(connection)`` is true.
+
+        ``way`` is the direction to block: "up" (to the server), "down" (to the client) or "both".
+        """
 
         async def silence() -> None:
             self._silent = way if which is every else None
@@ -199,17 +214,17 @@ class TcpProxy:
         self._rules.append((mark, "swallow"))
 
     def hold_back(self, mark: bytes) -> None:
-        """Keep back the next request that contains ``mark``, until it is delivered by `deliver_held`.
+        """Make the proxy hold back the next request that contains the bytes ``mark``, until `deliver_held` is called.
 
-        Until then, the connection of this request forwards no other data.
+        Until then, no other data is forwarded on that request's connection.
         """
         self.happened.clear()
         self._rules.append((mark, "hold"))
 
     def deliver_held(self) -> None:
-        """Send the requests that were kept back to the server, and wait for the replies.
+        """Forward to the server the requests that this proxy has held back, and wait for the replies.
 
-        Another call sends the same requests again, as a network may deliver a message twice.
+        Calling this again forwards the same requests once more, to simulate a network that delivers a message twice.
         """
 
         async def deliver() -> None:

@@ -56,9 +56,11 @@ def mix(value: int) -> int:
 
 
 def points_of(raw: bytes, start: int, stop: int) -> array[int]:
-    """Return the points of a server on a consistent hash ring."""
-    # `raw` is the node's name as bytes. The point with the number i is the XXH64 hash of the name, followed by i as
-    # four little-endian bytes.
+    """Return the positions of a server's virtual nodes on a consistent hash ring, for the numbers
+    in ``range(start, stop)``.
+    """
+    # `raw` is the server's name as bytes. To get the position of virtual node i, append i to the name as four
+    # little-endian bytes, and hash the result with XXH64.
     return array("Q", (xxh64(raw + number.to_bytes(4, "little")) for number in range(start, stop)))
 
 
@@ -66,7 +68,7 @@ class Finder(Protocol):
     """Finds the server for the hash of a key."""
 
     def find(self, key_hash: int) -> int:
-        """Return the number of the server to which keys with this hash belong."""
+        """Return the index of the server that is responsible for keys with the hash ``key_hash``."""
         ...
 
 
@@ -87,7 +89,8 @@ class Ring:
         # After the last point, the ring begins again. So hashes beyond it belong to the owner of the first point.
         self.points, self.owners = points, owners + owners[:1]
         self.shift = 64 - bits
-        # ``guide`` has an entry for the first bits of a hash. It says where the search for the next point begins.
+        # ``guide`` is a lookup table indexed by the top bits of a hash. Each entry is the index in ``points`` at which
+        # to start searching for that hash.
         counts = [0] * ((1 << bits) + 1)
         for point in points:
             counts[(point >> self.shift) + 1] += 1
@@ -98,7 +101,9 @@ class Ring:
         return self.owners[bisect_left(self.points, key_hash, self.guide[top], self.guide[top + 1])]
 
     def walk(self, key_hash: int) -> Iterator[int]:
-        """Yield the numbers of all servers in the order of their points on the hash ring."""
+        """Yield the number of each server once, in the order in which they appear on the hash
+        ring, starting at ``key_hash``.
+        """
         at, size = bisect_left(self.points, key_hash), len(self.points)
         seen: set[int] = set()
         for step in range(size):
@@ -108,9 +113,9 @@ class Ring:
                 yield owner
 
     def changed(self, slot: int, added: Iterable[int], removed: Iterable[int], names: Sequence[str | None]) -> Self:
-        """Return a copy of this hash ring in which one server has other points."""
-        # `slot` is the number of the node. `added` and `removed` are the points that it has gained and lost. `names`
-        # has the names of all nodes by their numbers.
+        """Return a copy of this hash ring in which points were added and removed for one server."""
+        # `slot` is the index of the server that changes. `added` and `removed` are the ring points that it gains and
+        # loses. `names` lists the names of all servers by index.
         points, owners = list(self.points), self.owners[:-1]
         for point in removed:
             at = bisect_left(points, point)
@@ -134,15 +139,18 @@ def _warn_once() -> None:
     import logging
 
     logging.getLogger("holdfast.placement").warning(
-        "the kernel in C is missing: it could not be built when holdfast was installed. Placements give the"
-        " same results without it, but ten times slower, or a hundred times if the package xxhash is missing, too."
+        "holdfast's C extension for consistent hashing is missing: it could not be built when holdfast was "
+        "installed. Placements give the same results without it, but lookups are ten times slower, or a "
+        "hundred times if the package xxhash is missing too"
     )
 
 
 class Table:
-    """The servers among which keys are distributed, with all data that a lookup needs."""
+    """A lookup table for consistent hashing: the names of the nodes (servers), and everything needed
+    to find the node for a key.
+    """
 
-    # `finder` finds the number of a key's node, which is the index of the node's name in `names`.
+    # `finder` maps a key's hash to an index into `names`, which gives the name of the key's node.
 
     __slots__ = ("finder", "hash", "names", "state")
 
@@ -150,7 +158,8 @@ class Table:
         _warn_once()
         self.finder = finder
         self.names = names
-        self.state = state  # further data about the nodes, such as their zones
+        # Further data about the servers among which keys are distributed, such as their availability zones.
+        self.state = state
         self.hash: Callable[[Key], int] = hash_key if hasher is None else lambda key: hasher(key_bytes(key))
 
 
@@ -192,7 +201,7 @@ class Lookup:
 
     def _slots(self, table: Table, keys: Iterable[Key]) -> Iterator[int]:
         if isinstance(keys, str | bytes):
-            raise Misuse(f"locate takes many keys; for the one key {keys!r} use get_node")
+            raise Misuse(f"locate takes many keys, not a single string; for the one key {keys!r} use get_node")
         if table.finder is None:
             raise self._refuse_empty()
         return map(table.finder.find, map(table.hash, _each(keys)))
@@ -202,16 +211,19 @@ class Lookup:
         raise NotImplementedError
 
     def _refuse_empty(self) -> Exception:
-        """Return the error for a lookup without any nodes."""
+        """Return the exception to raise when a key is looked up while there are no nodes."""
         raise NotImplementedError
 
 
 def fill(
     size: int, at: array[int], steps: array[int], slots: array[int], shares: Sequence[float] | None
 ) -> array[int] | None:
-    """Compute the lookup table of Maglev hashing in C, or return None if the C code is missing."""
-    # `at` has the entry at which each node begins to look for a free one, and `steps` how many entries it moves on if
-    # an entry is taken.
+    """Return None, which tells the caller to compute the Maglev hashing table in Python.
+
+    This is the fallback for a function of holdfast's C extension, which computes the table and returns it.
+    """
+    # For each node, `at` gives the table index at which its search for a free entry starts, and `steps` gives the
+    # stride by which it advances when an entry is taken.
     return None
 
 
@@ -220,7 +232,7 @@ def native(kind: str, *state: Any) -> Finder | None:
 
 
 def own_methods(cls: type) -> None:
-    """Replace the lookup methods of a class by faster ones in C, if the C code is installed."""
+    """Do nothing. In the C version of this module, this gives ``cls`` faster versions of the key lookup methods."""
 
 
 def _each(keys: Iterable[Key]) -> Iterable[Key]:

@@ -34,8 +34,8 @@ class AnchorBuckets:
         # These one-letter names are those of the paper on AnchorHash.
         self._a = array("I", bytes(4 * capacity))
         self._w = array("I", range(capacity))  # all buckets, those in use first
-        self._l = array("I", self._w)  # the position of each bucket in ``_w``
-        self._k = array("I", self._w)  # the bucket that replaced each removed one
+        self._l = array("I", self._w)  # the inverse of ``_w``: maps each bucket to its index there
+        self._k = array("I", self._w)  # For each removed bucket, `_k` holds the bucket that took its place.
         self.removed = array("I")  # the removed buckets, the latest last
 
     def copy(self) -> AnchorBuckets:
@@ -53,7 +53,9 @@ class AnchorBuckets:
         self._l[last] = self._l[bucket]
 
     def restore(self) -> None:
-        """Undo the latest removal of a bucket."""
+        """Put the most recently removed bucket back into use, so that the AnchorHash
+        algorithm maps hashes to it again.
+        """
         bucket, left = self.removed.pop(), len(self._a) - len(self.removed) - 1
         self._a[bucket] = 0
         self._l[self._w[left]] = left
@@ -104,7 +106,8 @@ class Anchor(Placement):
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> AnchorBuckets:
         if len(names) > self._capacity:
             raise Misuse(
-                f"capacity={self._capacity} is too low for {len(names)} nodes (changing it later moves most keys)"
+                f"capacity={self._capacity} is too low for {len(names)} nodes: choose a capacity with room to "
+                "grow, since changing it later moves most keys"
             )
         buckets = AnchorBuckets(self._capacity)
         for bucket in range(self._capacity - 1, len(names) - 1, -1):
@@ -125,7 +128,8 @@ class Anchor(Placement):
         removed = cast(AnchorBuckets, table.finder).removed
         if not removed:
             raise Misuse(
-                f"capacity={self._capacity} allows no further node; a placement with a higher one moves most keys"
+                f"capacity={self._capacity} allows no further node: create a new placement with a higher "
+                "capacity, but note that this moves most keys"
             )
         return removed[-1]
 
@@ -142,7 +146,8 @@ class Anchor(Placement):
         empty = [slot for slot, name in enumerate(names) if name is None]
         if not all(map(is_whole, gone)) or sorted(gone) != empty:
             raise Misuse(
-                f"removed must contain each empty slot, in the order of removals: {empty}, not {shown(removed)}"
+                f"the saved AnchorHash state is not valid: removed must contain each empty slot ({empty}), in "
+                f"the order in which their nodes were removed, not {shown(removed)}"
             )
         super()._restore(names, nodes)
         if gone and nodes:
@@ -160,7 +165,8 @@ class Anchor(Placement):
 
     @staticmethod
     def _used(gone: list[int], size: int) -> int:
-        # Numbers at the end that were removed first can be forgotten, because that changes no result.
+        # Return how many of the `size` node slots must be kept. `gone` lists the emptied slots in order of removal. As
+        # long as each removal emptied the last slot, that slot can be dropped without changing any lookup.
         for slot in gone:
             if slot != size - 1:
                 break

@@ -74,7 +74,9 @@ def balance(placement: Placement, replicas: int = 1) -> Balance:
 def counted(
     placement: Placement, counts: Mapping[str, int], replicas: int = 1, exclude: Container[str] = ()
 ) -> Balance:
-    """Compare the number of copies on each node (server) with the number that it should have by its weight."""
+    """Return a `Balance` that compares ``counts``, the number of keys stored on each node (server), with the fair share
+    that the node's weight implies.
+    """
     nodes = {name: node for name, node in placement.nodes.items() if name not in exclude}
     return _balance(nodes, min(replicas, len(nodes)), counts, sum(counts.values()), "keys")
 

@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 
 
 class SlotChange(NamedTuple):
-    """A change of one node: it was added, removed, or given another weight."""
+    """A change to one of the nodes (servers) over which keys are distributed: it was added, removed, or given another
+    weight. ``slot`` is the node's index.
+    """
 
     # `old` is None if the node was added, and `new` is None if it was removed.
 
@@ -54,7 +56,7 @@ class Placement(PlacementView):
         super().__init_subclass__(**kwargs)
         own_methods(cls)
 
-    # -- what an algorithm defines
+    # Each placement algorithm is a subclass that overrides some of the following methods.
 
     def _hasher_of(self, hash: str) -> Hasher | None:
         """Return the function that hashes keys."""
@@ -78,7 +80,8 @@ class Placement(PlacementView):
             size -= 1
         return names[:size]
 
-    # -- changing nodes: one thread at a time makes a new table, and a single assignment publishes it
+    # The following methods change the nodes. One thread at a time builds a new lookup table, and publishes it to
+    # readers with a single assignment.
 
     def add_node(self, name: str, weight: float = 1.0, zone: str | None = None) -> None:
         """Add a node (server), which takes its share of the keys from the others.
@@ -89,7 +92,10 @@ class Placement(PlacementView):
         with self._writing:
             table = self._table
             if name in table.state.nodes:
-                raise Misuse(f"there is a node {name!r} already; set_weight changes its weight")
+                raise Misuse(
+                    f"there is a node {name!r} already, so it cannot be added again; call set_weight to change "
+                    "its weight"
+                )
             slot = self._slot_for(table)
             names = (*table.names[:slot], name, *table.names[slot + 1 :])
             self._publish(table, names, {**table.state.nodes, name: node}, SlotChange(slot, name, None, node))
@@ -106,7 +112,8 @@ class Placement(PlacementView):
             if not self.removes_any and slot != len(table.names) - 1:
                 last = table.names[-1]
                 raise Unsupported(
-                    f"{type(self).__name__} removes only the last node, {last!r}; Choose and Anchor remove any"
+                    f"{type(self).__name__} can remove only its last node, {last!r}; to remove any other "
+                    "node, use the hashing algorithm Choose or Anchor instead"
                 )
             rest = {other: kept for other, kept in table.state.nodes.items() if other != name}
             self._publish(table, self._without(table, slot), rest, SlotChange(slot, name, node, None))
@@ -132,21 +139,22 @@ class Placement(PlacementView):
     def _state_of(self, names: tuple[str | None, ...], nodes: Mapping[str, Node], finder: Finder | None) -> Table:
         zones: dict[str, tuple[str, ...]] = {}
         if any(node.zone is not None for node in nodes.values()):
-            # A node without a zone counts as a zone of its own. Tuples of different lengths keep it apart from named
-            # zones.
+            # A node without a zone counts as a zone of its own. Its zone is a 2-tuple, so it can never equal
+            # the 1-tuple of a named zone.
             zones = {name: ("of its own", name) if node.zone is None else (node.zone,) for name, node in nodes.items()}
         return Table(finder, names, self._hasher, PlacementState(nodes, zones, Counter(zones.values())))
 
-    # -- copies, data and plans
+    # The following methods plan data migrations between placements, and copy or serialize a placement.
 
     def plan(self, after: Placement, *, keys: Iterable[Key] | None = None, replicas: int = 1) -> Plan:
-        """Return which data must move between servers when this placement is replaced by the placement ``after``.
+        """Return a plan of the data to move between servers when this assignment of keys to
+        servers is replaced by ``after``.
 
         Each step of the plan copies a range of hashes or, if ``keys`` are given, some of these keys. ``replicas`` is
-        the number of copies of each key, on the nodes that `get_nodes` returns.
+        the number of copies of each key, which are kept on the nodes that `get_nodes` returns.
 
         Algorithms other than hash rings need ``keys``, and raise `Unsupported` without them. Raises `Misuse` if the two
-        placements differ in more than their nodes.
+        placements differ in anything but their nodes, such as the algorithm or the hash function.
         """
         from .plan import make_plan
 
@@ -172,8 +180,8 @@ class Placement(PlacementView):
         algorithm = algorithm_in(data)
         if algorithm != cls.algorithm:
             raise Misuse(
-                f"{cls.__name__} reads only the algorithm {cls.algorithm!r}; placement.from_dict reads "
-                f"{shown(algorithm)}"
+                f"{cls.__name__} reads only the algorithm {cls.algorithm!r}; use placement.from_dict to load "
+                f"this data, whose algorithm is {shown(algorithm)}"
             )
         fields = checked_fields(
             data, "a placement's data", "version", "algorithm", "hash", "nodes", *cls.options, *cls.history
@@ -195,11 +203,11 @@ class Placement(PlacementView):
     def __reduce__(self) -> tuple[Any, ...]:
         return type(self).from_dict, (self.to_dict(),)
 
-    # -- checks
+    # The following methods validate the nodes that the user passes in.
 
     def _checked_nodes(self, nodes: Iterable[str] | Mapping[str, float | Node]) -> dict[str, Node]:
         if isinstance(nodes, str | bytes):
-            raise Misuse(f"nodes must be a list of names, not one name: [{shown(nodes)}]")
+            raise Misuse(f"nodes must be a list of names, not one name; for a single node, write [{shown(nodes)}]")
         checked: dict[str, Node] = {}
         if isinstance(nodes, Mapping):
             for name, value in cast(Mapping[str, float | Node], nodes).items():
@@ -208,7 +216,10 @@ class Placement(PlacementView):
         for name in nodes:
             node = self._checked_node(name, Node())
             if name in checked:
-                raise Misuse(f"the node {name!r} is given twice; for a larger share give a weight: {{{name!r}: 2}}")
+                raise Misuse(
+                    f"the node {name!r} is given twice; to assign more keys to it, give it a weight instead: "
+                    f"{{{name!r}: 2}}"
+                )
             checked[name] = node
         return checked
 
@@ -230,7 +241,8 @@ class Placement(PlacementView):
             weight = math.inf
         if not 0 < weight < math.inf:
             raise Misuse(
-                f"the weight of node {name!r} must be above 0 and finite, not {weight!r}; remove_node removes a node"
+                f"the weight of node {name!r} must be above 0 and finite, not {weight!r}; to remove a node, "
+                "call remove_node() instead"
             )
         return weight
 

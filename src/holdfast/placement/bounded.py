@@ -37,7 +37,10 @@ class BoundedLoads:
     def __init__(self, placement: Placement, epsilon: float = 0.25) -> None:
         epsilon = _checked_epsilon(epsilon)
         if not isinstance(placement, Placement):  # pyright: ignore[reportUnnecessaryIsInstance]
-            raise Misuse(f"BoundedLoads needs a placement, such as HashRing(['a', 'b']), not {shown(placement)}")
+            raise Misuse(
+                "BoundedLoads needs a placement (an object that maps keys to nodes), such as HashRing(['a', "
+                f"'b']), not {shown(placement)}"
+            )
         self._placement = placement
         self._epsilon = epsilon
         self._writing = Lock()
@@ -45,14 +48,17 @@ class BoundedLoads:
         # Maps a node to its keys, in the order in which they were placed.
         self._keys_on: dict[str, dict[bytes, None]] = {}
         self._table: Table | None = None
-        # Maps a node to the largest share of all keys that it may have.
+        # Maps each node to its load limit, as a fraction of the total number of keys.
         self._bounds: dict[str, Fraction] = {}
-        # If there are more keys than this, no node has more than it may have.
+        # While the total number of keys is above this threshold, no node exceeds its load
+        # bound, so no keys have to move.
         self._tight = -1
 
     @property
     def placement(self) -> Placement:
-        """The placement whose nodes the keys are assigned to."""
+        """The underlying consistent-hashing algorithm, such as a `HashRing`, which supplies the nodes
+        and their order for each key.
+        """
         return self._placement
 
     @property
@@ -61,7 +67,9 @@ class BoundedLoads:
         return self._epsilon
 
     def bounds(self, keys: int) -> dict[str, int]:
-        """Return how many keys each node may have if there are ``keys`` keys in all."""
+        """Return the maximum number of keys that each node may be assigned, by node name, when the total
+        number of keys is ``keys``.
+        """
         return {name: math.ceil(keys * bound) for name, bound in self._bounds_of(self._placement).items()}
 
     def assign(self, keys: Iterable[Key]) -> dict[Key, str]:
@@ -71,7 +79,7 @@ class BoundedLoads:
         matter.
         """
         if isinstance(keys, str | bytes):
-            raise Misuse(f"keys must be a collection of keys, not one key: [{shown(keys)}]")
+            raise Misuse(f"keys must be a collection of keys, not one key: write [{shown(keys)}]")
         given = list(keys)
         placement = self._placement.copy()
         distinct = {key_bytes(key): key for key in given}
@@ -102,7 +110,7 @@ class BoundedLoads:
         with self._writing:
             placement = self._current()
             if not len(placement):
-                raise Misuse("there are no nodes: add_node first")
+                raise Misuse("there are no nodes to place the key on: call add_node first")
             if raw in self._node_of:
                 name = self._node_of[raw][1]
                 if name in placement:
@@ -119,20 +127,22 @@ class BoundedLoads:
         raw = key_bytes(key)
         with self._writing:
             if raw not in self._node_of:
-                raise Misuse(f"the key {key!r} was not placed, or was released before")
+                raise Misuse(f"cannot release the key {key!r}: it was not placed with place(), or was released before")
             self._take(raw)
             placement = self._current()
             return self._settled(placement) if len(placement) and len(self) <= self._tight else {}
 
     def settle(self) -> Moves:
-        """Move keys after nodes were added or removed. Return the moved keys with their old and new nodes.
+        """Rebalance the placed keys after nodes were added or removed. Return the keys that moved,
+        with their old and new nodes.
 
-        As few keys as possible move: the keys of removed nodes, and the latest keys on nodes above their limit.
+        As few keys as possible move: those of removed nodes, and the most recently placed keys of nodes that
+        have more than their limit.
         """
         with self._writing:
             placement = self._current()
             if len(self) and not len(placement):
-                raise Misuse(f"there are no nodes for {len(self)} keys: add_node first")
+                raise Misuse(f"there are no nodes for {len(self)} keys to move to: call add_node first")
             return self._settled(placement)
 
     def _settled(self, placement: Placement) -> Moves:
@@ -174,7 +184,9 @@ class BoundedLoads:
         table = placement._table  # pyright: ignore[reportPrivateUsage]
         if table is not self._table:
             self._table, self._bounds = table, self._bounds_of(placement)
-            self._tight = sys.maxsize  # the next call of `_settled` computes the number
+            # The nodes have changed, so any of them may now have too many keys. Setting `_tight` to the maximum forces
+            # a check for overloaded nodes (`_settled`), which then recomputes it.
+            self._tight = sys.maxsize
         return placement
 
     def _bounds_of(self, placement: Placement) -> dict[str, Fraction]:
@@ -183,7 +195,7 @@ class BoundedLoads:
         return {name: (1 + _exact(self._epsilon)) * weight / total for name, weight in weights.items()}
 
     def __len__(self) -> int:
-        """Return the number of keys that were assigned by `place`."""
+        """Return how many keys are currently assigned to nodes through the method `place`."""
         return len(self._node_of)
 
     def __repr__(self) -> str:
@@ -196,7 +208,10 @@ def _ranked(keys: Iterable[bytes]) -> list[bytes]:
 
 def _checked_epsilon(epsilon: object) -> float:
     if isinstance(epsilon, bool) or not isinstance(epsilon, int | float) or not 0 <= epsilon <= sys.float_info.max:
-        raise Misuse(f"epsilon must be a number from 0, such as 0.25, not {shown(epsilon)}")
+        raise Misuse(
+            "epsilon must be a number from 0 upwards, such as 0.25 (how far a node may exceed its fair share of "
+            f"keys), not {shown(epsilon)}"
+        )
     return epsilon
 
 

@@ -19,59 +19,76 @@ def node_data(node: Node) -> dict[str, Any]:
 
 
 def algorithm_in(data: object) -> object:
-    """Return the name of the algorithm in the saved data of a placement.
+    """Return the name of the hashing algorithm from ``data``, the dict that a placement's `to_dict` has produced.
 
-    Raises `Misuse` if a newer release wrote the data.
+    Raises `Misuse` if the data is malformed, or was written by a newer release of holdfast.
     """
     fields = checked_mapping(data, "a placement's data")
     # A newer release may use other fields, so check the version first.
     version = fields.get("version", VERSION)
     if not is_whole(version) or version < 1:
-        raise Misuse(f"the version of a placement's data must be a whole number from 1, not {shown(version)}")
+        raise Misuse(
+            f"cannot load the saved key placement: its version field must be a positive integer, not {shown(version)}"
+        )
     if version > VERSION:
         raise Misuse(
             f"a placement's data has version {shown(version)}, but this release reads up to {VERSION}: upgrade holdfast"
         )
     if "algorithm" not in fields:
-        raise Misuse("a placement's data lacks algorithm")
+        raise Misuse("a placement's saved data lacks the field 'algorithm'")
     return fields["algorithm"]
 
 
 def checked_mapping(data: object, what: str) -> dict[str, Any]:
     """Raise `Misuse` if data is not a mapping, else return it as a dictionary."""
-    # Raises `Misuse` if `data` is not a mapping. The error message calls the data `what`.
+    # `what` is the name for `data` in the error message.
     if not isinstance(data, Mapping):
-        raise Misuse(f"{what} must be a mapping, not {type(data).__name__}")
+        raise Misuse(f"{what} must be a mapping, such as a dict, not {type(data).__name__}")
     return dict(cast(Mapping[str, Any], data))
 
 
 def checked_fields(data: object, what: str, *required: str, optional: str = "") -> dict[str, Any]:
-    """Raise `Misuse` if a mapping lacks a required field or has an unknown one, else return it as a dictionary."""
+    """Check that the mapping ``data`` has all ``required`` fields and no others except
+    ``optional``, and return it as a dict.
+
+    Raise `Misuse` otherwise. ``what`` names the data in the error message.
+    """
     fields = checked_mapping(data, what)
     if missing := set(required) - fields.keys():
-        raise Misuse(f"{what} lacks {', '.join(sorted(missing))}")
+        raise Misuse(f"{what} lacks {', '.join(sorted(missing))}; these fields are required")
     if unknown := fields.keys() - {*required, optional}:
-        raise Misuse(f"{what} has unknown fields: {', '.join(sorted(map(repr, unknown)))}")
+        raise Misuse(
+            f"{what} has unknown fields: {', '.join(sorted(map(repr, unknown)))}; remove them or check their spelling"
+        )
     return fields
 
 
 def checked_slots(slots: object, nodes: Mapping[str, Node]) -> tuple[str | None, ...]:
-    """Return the list of node names from the saved data of a placement.
+    """Validate and return the ``slots`` field of a saved placement (a mapping of keys to nodes): the node name in each
+    slot, or None for an empty slot.
 
-    Raises `Misuse` if it has a mistake.
+    Raises `Misuse` unless it is a list that names each of ``nodes`` exactly once.
     """
     if not isinstance(slots, list | tuple):
-        raise Misuse(f"slots must be a list of names, not {type(slots).__name__}")
+        raise Misuse(
+            "cannot load the saved key placement: slots must be a list of names, one for each node, not "
+            f"{type(slots).__name__}"
+        )
     names = tuple(cast(list[str | None], slots))
     if sorted(name for name in names if name is not None) != sorted(nodes):
-        raise Misuse("slots must contain each node once, and null for an empty slot")
+        raise Misuse(
+            "the saved key placement is invalid: its 'slots' must contain each node once, with null for an empty slot"
+        )
     return names
 
 
 def checked_exclude(exclude: Iterable[str]) -> frozenset[str]:
-    """Raise `Misuse` if the argument is not a collection of names, else return them as a set."""
+    """Validate the ``exclude`` argument of a lookup, and return its node names as a set.
+
+    Raises `Misuse` if it is not a collection of strings.
+    """
     if isinstance(exclude, str | bytes):
-        raise Misuse(f"exclude must be a set of names, not one name: {{{shown(exclude)}}}")
+        raise Misuse(f"exclude must be a set of names, not one name: write {{{shown(exclude)}}}")
     names: list[object] = list(exclude)
     for name in names:
         if not isinstance(name, str):

@@ -55,6 +55,9 @@ def _names_and_verb(names: Sequence[str], one: str, many: str) -> str:
 
 
 def loser(step: Step) -> str:
-    """Return the node that gives away data in a step of a plan."""
-    # If no copy is deleted, this is the node from which the data is copied.
+    """Return the name of the node that gives up data in ``step``, one step of a plan for moving
+    data after a change of nodes.
+    """
+    # If the step deletes a copy of the data, return the node that deletes it (`drop`). Otherwise return the node
+    # that the data is copied from.
     return step.source if step.drop is None else step.drop

@@ -28,7 +28,8 @@ _P5 = 0x27D4EB2F165667C5
 _LANES = [struct.Struct(f"<{count}Q").unpack_from for count in range(4)]
 
 
-# The results may have more than 64 bits here, because the next product or sum is cut to 64 bits.
+# The bit rotations in the following functions are not masked to 64 bits, because the product or sum
+# that follows each of them is.
 def _round(acc: int, lane: int) -> int:
     acc = (acc + lane * _P2) & _MASK
     return ((acc << 31 | acc >> 33) * _P1) & _MASK
@@ -81,7 +82,7 @@ xxh64 = _fastest()
 
 def _digest(name: str) -> Hasher:
     """Return a hash function that uses the algorithm ``name`` of hashlib."""
-    # Its result is the number in the first eight bytes of the digest, in little-endian order.
+    # The hash function returns the first eight bytes of the digest as a little-endian integer.
     make = getattr(hashlib, name)
 
     def hasher(data: bytes) -> int:
@@ -98,7 +99,9 @@ def _fnv1a_64(data: bytes) -> int:
 
 
 def hasher_of(name: str) -> Hasher | None:
-    """Return the hash function called ``name``, or None for the default XXH64, which lookups compute themselves."""
+    """Return the hash function called ``name``. Return None for the default, XXH64, because the code that
+    looks up keys has it built in.
+    """
     # Raises `Misuse` for an unknown name, and `Unsupported` if a package is missing.
     if name == DEFAULT_HASH:
         return None
@@ -131,7 +134,8 @@ def key_bytes(key: Key) -> bytes:
             return key.encode()
         except UnicodeEncodeError:
             raise Misuse(
-                f"the key {shown(key)} can't be encoded in UTF-8, it has half a surrogate pair: give os.fsencode(path)"
+                f"the key {shown(key)} can't be encoded in UTF-8, because it has half a surrogate pair: if it "
+                "is a file name, pass os.fsencode(path)"
             ) from None
     if isinstance(key, bytes):
         return key

@@ -36,10 +36,11 @@ def jump(value: int, buckets: int) -> int:
 
 
 def walk(key_hash: int, slots: int) -> Iterator[int]:
-    """Yield the numbers of all nodes in the order in which they get copies of a key."""
-    # `slots` is how many there are.
-    # If more copies of a key are needed, the first ones must stay. So the order of k nodes depends only on the first k
-    # hashes.
+    """Yield the indexes of all nodes in a key's order of preference: the first gets the key,
+    the next ones its replicas.
+    """
+    # `slots` is the number of nodes. Asking for more replicas of a key must not move the existing ones, so the first k
+    # nodes yielded depend only on the first k hashes derived from `key_hash`.
     inserted: dict[int, int] = {}
     begin, end = 0, min(4, slots)
     while begin < slots:
@@ -86,7 +87,9 @@ class Jump(Placement):
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         if None in names:
-            raise Misuse("Jump can't have empty slots, since it removes only the last node")
+            raise Misuse(
+                "Jump can't have empty slots (gaps in its list of nodes), since only its last node can be removed"
+            )
         return JumpFinder(len(names))
 
     def _order(self, table: Table, key_hash: int) -> Iterator[str]:

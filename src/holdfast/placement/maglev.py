@@ -94,7 +94,8 @@ class Maglev(Placement):
 
 def _filled(size: int, order: list[str], slots: list[int], shares: list[float]) -> array[int]:
     """Compute the lookup table of Maglev hashing."""
-    # `order` has the names of the nodes, `slots` their numbers, and `shares` their shares of the entries.
+    # `order` lists the names of the nodes. For each of them, `slots` gives the number to store in the table, and
+    # `shares` the node's relative share of the table's entries.
     at = array("I", [xxh64(name.encode(), 0) % size for name in order])
     steps = array("I", [xxh64(name.encode(), 1) % (size - 1) + 1 for name in order])
     equal = min(shares) == max(shares)

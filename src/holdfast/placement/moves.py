@@ -34,8 +34,11 @@ RangeMoves = tuple[int, int, tuple[Move, ...]]
 
 
 def check_pair(before: PlacementView, after: PlacementView, replicas: int) -> None:
-    """Raise `Misuse` if data cannot be moved from one placement to the other."""
-    # This is so if the placements differ in more than their nodes, for example in their algorithms.
+    """Raise `Misuse` if no data migration can be planned from ``before`` to ``after``, two placements
+    (mappings of keys to nodes).
+    """
+    # A move is refused if the two placements differ in anything but their nodes, for example
+    # in their hashing algorithms.
     one, two = _rules(before), _rules(after)
     different = [f"{rule} is {one.get(rule)!r} before and {two.get(rule)!r} after" for rule in {**one, **two}
                  if one.get(rule) != two.get(rule)]  # fmt: skip
@@ -43,14 +46,16 @@ def check_pair(before: PlacementView, after: PlacementView, replicas: int) -> No
         raise Misuse(f"the placements have different settings, so nearly every key would move: {'; '.join(different)}")
     for placement, when in ((before, "before"), (after, "after")):
         if not len(placement):
-            raise Misuse(f"there are no nodes {when}, so there is nothing to plan")
+            raise Misuse(f"there are no nodes {when} the change, so there is nothing to plan")
     most = max(len(before), len(after))
     if not is_whole(replicas) or not 1 <= replicas <= most:
-        raise Misuse(f"replicas must be a whole number from 1 to the {most} nodes there are, not {shown(replicas)}")
+        raise Misuse(f"replicas must be a whole number from 1 to {most} (the number of nodes), not {shown(replicas)}")
 
 
 def _rules(placement: PlacementView) -> dict[str, object]:
-    """Return the settings that may not change while data is moved, such as the algorithm."""
+    """Return the hashing settings of ``placement``, such as its algorithm. They must stay the same while
+    data is moved between nodes.
+    """
     options = {option: getattr(placement, option) for option in placement.options}
     return {"algorithm": placement.algorithm, "hash": placement.hash, **options}
 
@@ -62,7 +67,7 @@ def key_moves(
     # The keys are looked up in chunks. For each chunk, yield its number of keys, and a list of the keys that move, each
     # with its `Move`.
     if isinstance(keys, str | bytes):
-        raise Misuse(f"keys must be a collection of keys, not one key: [{shown(keys)}]")
+        raise Misuse(f"keys must be a collection of keys, not one key: write [{shown(keys)}]")
     source, zones = iter(keys), _zones(before, after)
     while chunk := list(islice(source, CHUNK)):
         if replicas == 1:
@@ -79,7 +84,10 @@ def key_moves(
 
 
 def range_moves(before: PlacementView, after: PlacementView, replicas: int) -> Iterator[RangeMoves]:
-    """Yield the ranges of hashes whose data must be copied when one placement is replaced by another."""
+    """Yield the hash ranges whose data must be copied when the hash ring changes from ``before`` to ``after``.
+
+    Each item is ``(first hash, last hash, moves)``. ``replicas`` is the number of copies of each key.
+    """
     # The ranges are in ascending order.
     olds, news = before.arcs(min(replicas, len(before))), after.arcs(min(replicas, len(after)))
     zones = _zones(before, after)
@@ -103,10 +111,10 @@ def range_moves(before: PlacementView, after: PlacementView, replicas: int) -> I
 
 
 def _moves(old: Sequence[str], new: Sequence[str], zones: Mapping[str, str | None]) -> tuple[Move, ...]:
-    """Return between which nodes the data of a key must be copied after a change."""
-    # Each new node copies from a node that keeps the data, in its own zone if possible. If no node keeps the data, the
-    # source is a node that deletes the data afterwards.
-    # A node deletes its data only after the last copy was made, because new nodes may still need it.
+    """Return the copy steps needed when the replicas of a key move from the nodes ``old`` to the nodes ``new``."""
+    # Each node that gains the key copies it from a node that still keeps it after the change, in the same zone if
+    # possible. If there is none, it copies from a node that loses the key. Such a node deletes the key only after the
+    # last copy was made, because other nodes may still need it as their source.
     came = [name for name in new if name not in old]
     if not came:
         return ()
@@ -127,7 +135,9 @@ def _zones(before: PlacementView, after: PlacementView) -> dict[str, str | None]
 
 
 def fair_copies(nodes: Mapping[str, Node], replicas: int = 1) -> dict[str, float]:
-    """Return how many copies of a key each node should have on average, by weight."""
+    """Return each node's fair share of the ``replicas`` copies of a key, according to its weight. A share is an average
+    number of copies, between 0 and 1.
+    """
     # No node has more than one copy of a key.
     left, weight = float(min(replicas, len(nodes))), sum(node.weight for node in nodes.values())
     fair: dict[str, float] = {}

@@ -61,7 +61,8 @@ class ProbePoints:
     def walk(self, key_hash: int) -> Iterator[int]:
         """Yield the numbers of all nodes in the order in which they get copies of a key."""
         points, size = self._places, len(self.points)
-        # For each probe: the distance to the next point, the number of the probe, and the point.
+        # A key is hashed to several positions on the ring, called probes. For each probe, this heap holds the distance
+        # to the next node's point, the probe's number, and the index of that point.
         nearest: list[tuple[int, int, int]] = []
         for number, step in enumerate(self._probes):
             probe = mix((key_hash + step) & _MASK)
@@ -98,7 +99,9 @@ class MultiProbe(Placement):
 
     @property
     def probes(self) -> int:
-        """How many searches each lookup makes. With more, keys are spread more evenly, but lookups are slower."""
+        """The number of ring positions that a lookup tries for each key. More spread keys
+        more evenly, but are slower.
+        """
         return self._probes
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:

@@ -72,7 +72,7 @@ def change_picture(
     before: Placement, after: Placement, plan: Plan, loads: tuple[Balance, Balance] | None = None, caption: str = ""
 ) -> str:
     """Return an SVG picture of the data that moves between servers when their list changes."""
-    # `loads` are the shares of the nodes before and after the change. By default they are computed.
+    # `loads` gives each node's share of the data before and after the change. It is computed if omitted.
     before, after = before.copy(), after.copy()
     old, new = loads or (balance(before, plan.replicas), balance(after, plan.replicas))
     caption = caption or in_words(before, after, plan)
@@ -108,7 +108,9 @@ def _middle(canvas: Canvas, centre: tuple[float, float], big: str, below: str) -
 
 
 def _bars(canvas: Canvas, rows: Sequence[ShareBar], x: float, top: float, width: float, beside: float = 0) -> float:
-    """Draw a bar for each server."""
+    """Draw a bar chart of each server's share of the data, starting at (``x``, ``top``). Return the y
+    coordinate of its bottom edge.
+    """
     # `beside` is the height of a picture to the left of the bars, which are centred next to it.
     rows = _summed(rows)
     columns = 1 if len(rows) <= COLUMN else 2
@@ -145,7 +147,10 @@ def _bar(
 
 
 def _summed(rows: Sequence[ShareBar]) -> Sequence[ShareBar]:
-    """Limit the number of bars in a chart. The servers with the smallest values share one bar."""
+    """Limit a bar chart of the servers' shares of the data to `ROWS` bars, by merging servers into one "N others" bar.
+
+    The servers with the smallest shares, or with the smallest changes if the chart shows a change, are merged.
+    """
     if len(rows) <= ROWS:
         return rows
     ranked = sorted(rows, key=lambda row: (-abs(row.now - (row.before or 0.0)), -row.now, row.name))
@@ -155,7 +160,9 @@ def _summed(rows: Sequence[ShareBar]) -> Sequence[ShareBar]:
 
 
 def _rings(canvas: Canvas, plan: Plan, paints: Mapping[str, str], top: float) -> float:
-    """Draw the moving data as two rings, for the old and the new servers."""
+    """Draw the key ranges that ``plan`` moves as two concentric rings, coloured by their old nodes (inner ring) and new
+    nodes (outer ring). Return the y coordinate of the bottom.
+    """
     centre = (CENTRE_X, top + OUTER + 4)
     inner, outer, width = OUTER - 56, OUTER - 18, 36
     canvas.circle(centre, inner, width, "stays")
@@ -180,7 +187,7 @@ def _moving(steps: Iterable[Step]) -> Iterator[tuple[int, tuple[str, str] | None
     end = -1
     for step in steps:
         if isinstance(step, RangeStep) and step.first > end:
-            # A range may have several copies, of which only the first is drawn.
+            # A hash range has one step for each replica that moves. Only the first of these steps is drawn.
             if step.first > end + 1:
                 yield step.first - 1, None
             yield step.last, (loser(step), step.target)
@@ -190,7 +197,9 @@ def _moving(steps: Iterable[Step]) -> Iterator[tuple[int, tuple[str, str] | None
 
 
 def _spans(arcs: Iterable[tuple[int, Owner]]) -> dict[Owner, list[Span]]:
-    """Join adjacent arcs of a ring that belong to the same server."""
+    """Merge adjacent arcs of a hash ring that have the same owner. Return each owner's arcs, with their start and end
+    as fractions of the circle.
+    """
     whole = list(arcs)
     spans: defaultdict[Owner, list[Span]] = defaultdict(list)
     start = 0.0
@@ -215,7 +224,8 @@ def _sliced(arcs: Sequence[tuple[int, Owner]]) -> Iterator[tuple[int, Owner]]:
             owed[owner] += min(last, end) - start + 1
             start = min(last, end) + 1
             index += last <= end
-        # The owner that lacks most of its share comes next, so that small shares are drawn, too.
+        # Give this slice of the drawn ring to the owner whose drawn area is furthest below its true share, so that
+        # small shares show up, too.
         owner = max(owed, key=owed.__getitem__)
         owed[owner] -= size
         yield end, owner
@@ -224,7 +234,9 @@ def _sliced(arcs: Sequence[tuple[int, Owner]]) -> Iterator[tuple[int, Owner]]:
 def _flow(
     canvas: Canvas, plan: Plan, shares: Mapping[str, tuple[float, float]], paints: Mapping[str, str], top: float
 ) -> float:
-    """Draw how much data moves from the servers on the left to the servers on the right."""
+    """Draw a flow diagram of how much data a rebalancing plan moves, from the old nodes on the left to
+    the new nodes on the right.
+    """
     moves: Counter[tuple[str, str]] = Counter()
     for step in plan.steps:
         moves[loser(step), step.target] += step.size
@@ -291,8 +303,10 @@ def _paint_flows(
 
 
 def apart(places: Sequence[float], least: float, low: float, high: float) -> list[float]:
-    """Move sorted positions in a chart so that they do not overlap."""
-    # The results are between `low` and `high`.
+    """Return the sorted label positions ``places`` of a chart, shifted so that neighbours are at least
+    ``least`` apart and do not overlap.
+    """
+    # The labels are also moved, if necessary, into the range from `low` to `high`.
     found: list[float] = []
     for place in places:
         found.append(max(place, low, found[-1] + least if found else low))

@@ -30,10 +30,11 @@ KEYS_A_STEP = 1000
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A step of a plan, which copies data from one node (server) to another.
+    """One step of a rebalancing plan, which copies data from one node (server) to another.
 
-    ``source`` and ``target`` are names of nodes. Afterwards the node ``drop`` can delete its copy. If ``drop`` is None,
-    no copy is deleted. ``number`` is the position of the step in the plan, from 0.
+    The data is copied from the node named ``source`` to the one named ``target``. ``drop`` names the node
+    that can delete its copy afterwards, or is None if no copy is deleted. ``number`` is the step's position
+    in the plan, starting at 0.
     """
 
     number: int
@@ -43,13 +44,17 @@ class Step:
 
     @property
     def size(self) -> int:
-        """How many hashes or keys this step of the plan copies."""
+        """The amount of data that this step moves to another node: the number of hashes in
+        its range, or of its keys.
+        """
         raise NotImplementedError
 
 
 @dataclass(frozen=True, slots=True)
 class RangeStep(Step):
-    """A step of a plan that copies all keys in a range of hashes."""
+    """One step of a rebalancing plan, which copies all keys with hashes from ``first`` to ``last``
+    (inclusive) to another node.
+    """
 
     first: int
     last: int
@@ -59,13 +64,13 @@ class RangeStep(Step):
         return self.last - self.first + 1
 
     def covers(self, place: int) -> bool:
-        """Return whether this step of the plan copies the keys with a certain hash."""
+        """Return whether the hash value ``place`` lies in the range of hashes that this migration step copies."""
         return self.first <= place <= self.last
 
 
 @dataclass(frozen=True, slots=True)
 class KeyStep(Step):
-    """A step of a plan that copies the given keys, at most 1000 of them."""
+    """One step of a data migration plan, which copies up to 1000 listed keys from one node to another."""
 
     keys: tuple[Key, ...]
 
@@ -96,14 +101,14 @@ class Plan:
 
     @property
     def moved(self) -> float:
-        """The share of all stored data that this plan moves."""
+        """The fraction of all stored data that this rebalancing plan copies between nodes."""
         return self._share(sum(step.size for step in self.steps))
 
     @property
     def least(self) -> float:
-        """The smallest share of all stored data that has to move to reach the new distribution.
+        """The smallest fraction of all stored data that any plan would have to move to give each node its new share.
 
-        `moved` is higher if some nodes both receive and give away data.
+        `moved`, the fraction that this plan moves, is higher if some nodes both receive and give away data.
         """
         gain: Counter[str] = Counter()
         for step in self.steps:
@@ -113,8 +118,9 @@ class Plan:
         return self._share(sum(size for size in gain.values() if size > 0))
 
     def shares(self) -> dict[tuple[str, str], float]:
-        """Return which share of all stored data moves between each pair of nodes, the largest share first."""
-        # The pairs are sorted, the largest share first.
+        """Return, for each ``(source, target)`` pair of nodes, the fraction of all stored data that this plan moves
+        between them. The largest fraction comes first.
+        """
         sizes: Counter[tuple[str, str]] = Counter()
         for step in self.steps:
             sizes[step.source, step.target] += step.size
@@ -132,7 +138,9 @@ class Plan:
         return bool(self.steps_for(key))
 
     def steps_for(self, key: Key) -> tuple[Step, ...]:
-        """Return the steps of the plan that copy a key. There are none if the key does not move."""
+        """Return the steps of this rebalancing plan that copy ``key`` to another node. The result is
+        empty if the key does not move.
+        """
         if self.keys is not None:
             return self._by_key.get(key_bytes(key), ())
         place = self.place(key)
@@ -143,7 +151,9 @@ class Plan:
         return ranges[start:stop]
 
     def place(self, key: Key) -> int:
-        """Return the hash of a key, which decides which steps of the plan copy the key."""
+        """Return a key's position in the hash space, which decides which steps of this
+        rebalancing plan copy the key.
+        """
         hasher = hasher_of(self.hash)
         return hash_key(key) if hasher is None else hasher(key_bytes(key))
 
@@ -160,15 +170,17 @@ class Plan:
         return {key: tuple(steps) for key, steps in found.items()}
 
     def apply(self, move: Callable[[Step], object], *, done: int = 0) -> Iterator[int]:
-        """Call ``move`` with each step of the plan. After each step, yield how many steps are done.
+        """Carry out this data migration plan by calling ``move`` with each step. After each step,
+        yield how many steps are done.
 
-        The steps are carried out while you iterate over the result. To continue after a crash, store each number that
+        The steps run only while you iterate over the result. To be able to resume after a crash, save each number that
         is yielded, and pass the last one as ``done``. The interrupted step is then repeated, so ``move`` has to cope
         with data that was moved already.
         """
         if not is_whole(done) or not 0 <= done <= len(self.steps):
             raise Misuse(
-                f"done must be a whole number from 0 to the {len(self.steps)} steps of this plan, not {shown(done)}"
+                f"done must be a whole number from 0 to {len(self.steps)} (the number of steps in this plan), "
+                f"not {shown(done)}"
             )
         return self._run_steps(move, done)
 
@@ -178,9 +190,9 @@ class Plan:
             yield step.number + 1
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the plan as a dictionary that can be stored as JSON. `from_dict` reads it.
+        """Return this plan for moving data between nodes as a JSON-serializable dictionary, which `from_dict` can read.
 
-        Hashes are written as 16 hexadecimal digits, and keys of the type bytes as ``{"hex": …}``.
+        Hashes are written as 16 hexadecimal digits, and keys of type `bytes` as ``{"hex": …}``.
         """
         return {
             "version": VERSION,
@@ -199,32 +211,39 @@ class Plan:
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Plan:
-        """Return a plan from the dictionary that `to_dict` returned.
+        """Restore a plan for moving data between nodes from the dictionary that `to_dict` returned.
 
-        Raises `Misuse` if the data has a mistake, or was written by a newer release.
+        Raises `Misuse` if ``data`` is invalid, or was written by a newer release of holdfast.
         """
         if not isinstance(data, Mapping):  # pyright: ignore[reportUnnecessaryIsInstance]
-            raise Misuse(f"a plan's data must be a mapping, not {type(data).__name__}")
+            raise Misuse(f"a plan's data must be a mapping, as returned by Plan.to_dict(), not {type(data).__name__}")
         version = data.get("version")
         if not is_whole(version) or version < 1:
-            raise Misuse(f"the version of a plan's data must be a whole number from 1, not {shown(version)}")
+            raise Misuse(f"the version of a plan's data must be a positive integer, not {shown(version)}")
         if version > VERSION:
             raise Misuse(
-                f"a plan's data has version {version}, but this release reads up to {VERSION}: upgrade holdfast"
+                f"a plan's saved data has format version {version}, but this release reads only up to "
+                f"{VERSION}: upgrade holdfast"
             )
         try:
             texts = {name: check_name(data[name], name) for name in ("before", "after", "algorithm", "hash")}
             replicas, copies, keys, ideal = data["replicas"], data["copies"], data["keys"], data["ideal"]
             steps = tuple(_read_step(number, step, keys is None) for number, step in enumerate(data["steps"]))
         except KeyError as missing:
-            raise Misuse(f"a plan's data lacks {missing}") from None
+            raise Misuse(f"a plan's saved data lacks the field {missing}") from None
         except (TypeError, AttributeError) as wrong:
-            raise Misuse(f"this is not a plan's data: {wrong}") from None
+            raise Misuse(
+                "the migration plan cannot be loaded, because this is not a plan's data as written by "
+                f"Plan.to_dict(): {wrong}"
+            ) from None
         for count in (replicas, copies, 0 if keys is None else keys):
             if not is_whole(count) or count < 0:
-                raise Misuse(f"replicas, copies and keys must be whole numbers in a plan's data, not {shown(count)}")
+                raise Misuse(
+                    "the fields replicas, copies and keys of a saved rebalancing plan must be non-negative "
+                    f"whole numbers, not {shown(count)}"
+                )
         if isinstance(ideal, bool) or not isinstance(ideal, int | float):
-            raise Misuse(f"ideal must be a number in a plan's data, not {shown(ideal)}")
+            raise Misuse(f"the field ideal must be a number in a saved migration plan, not {shown(ideal)}")
         hasher_of(texts["hash"])
         if keys is None:
             _check_order(cast(tuple[RangeStep, ...], steps))
@@ -300,7 +319,7 @@ def _read_step(number: int, data: Mapping[str, Any], ranges: bool) -> Step:
             return RangeStep(number, source, target, drop, _read_hash(data["first"]), _read_hash(data["last"]))
         keys = tuple(_read_key(key) for key in data["keys"])
     except ValueError as wrong:
-        raise Misuse(f"step {number} of a plan's data: {wrong}") from None
+        raise Misuse(f"step {number} of the saved rebalancing plan has an invalid hash or key: {wrong}") from None
     return KeyStep(number, source, target, drop, keys)
 
 
@@ -321,5 +340,7 @@ def _check_order(steps: tuple[RangeStep, ...]) -> None:
     span = (0, -1)
     for step in steps:
         if (step.first, step.last) != span and not end < step.first <= step.last:
-            raise Misuse(f"the ranges in a plan's data must be sorted and not overlap; step {step.number} is wrong")
+            raise Misuse(
+                f"the hash ranges in a saved migration plan must be sorted and not overlap; step {step.number} is wrong"
+            )
         span, end = (step.first, step.last), step.last

@@ -27,7 +27,9 @@ _WORD = (1 << 32) - 1
 
 
 class _Circle(Placement):
-    """Base class of hash rings that assign keys to servers exactly as other software does."""
+    """Base class of hash rings that are compatible with other software, such as memcached clients or Envoy: they assign
+    each key to the same server as that software does.
+    """
 
     minimal: ClassVar[bool] = False
 
@@ -36,7 +38,7 @@ class _Circle(Placement):
         raise NotImplementedError
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
-        # A list of 8 million points would need much more memory than an array.
+        # A hash ring may have 8 million points, so store them in arrays, which need much less memory than lists.
         points, owners = array("Q"), array("I")
         for point, slot in self._points(names, nodes):
             points.append(point)
@@ -45,7 +47,8 @@ class _Circle(Placement):
 
     def _order(self, table: Table, key_hash: int) -> Iterator[str]:
         seen: set[int] = set()
-        # Some nodes have no points. They come last, in the order of their scores.
+        # Some nodes may have no points on the ring, so walking the ring misses them. They come last, ordered by their
+        # rendezvous hashing scores.
         for slot in chain(cast(Ring, table.finder).walk(key_hash), self._scores(table).walk(key_hash)):
             if slot not in seen:
                 seen.add(slot)
@@ -61,11 +64,12 @@ class _Circle(Placement):
 class Ketama(_Circle):
     """A hash ring that assigns keys exactly as libmemcached and twemproxy do.
 
-    Name the nodes as in the configuration of that software, usually ``host:port``. A port of 11211 may be left out.
-    ``hash`` is ``md5``, ``fnv1a_64`` or ``one_at_a_time``.
+    Name the nodes as in the configuration of that software, usually ``host:port``. The default port, 11211, may be left
+    out. ``hash`` is ``md5``, ``fnv1a_64`` or ``one_at_a_time``.
 
-    With ``points=160`` nodes can have weights, and with ``points=100`` they cannot. A node of low weight may get no
-    keys at all, and changing one weight also moves keys between other nodes.
+    ``points`` is the number of points on the ring for a node of average weight. It is either 160, which allows nodes to
+    have weights, or 100, which does not. A node of low weight may get no keys at all, and changing one weight also
+    moves keys between other nodes.
     """
 
     algorithm: ClassVar[str] = "ketama"
@@ -73,7 +77,9 @@ class Ketama(_Circle):
 
     def __init__(self, nodes: Nodes = (), *, points: int = 160, hash: str = "md5") -> None:
         if points not in (160, 100):
-            raise Misuse(f"points must be 160 or, for ketama without weights in libmemcached, 100, not {shown(points)}")
+            raise Misuse(
+                f"points must be 160 or 100 (to match libmemcached's ketama without weights), not {shown(points)}"
+            )
         self._count = points
         super().__init__(nodes, hash=hash)
 

@@ -24,10 +24,11 @@ ALGORITHMS: Mapping[str, type[Placement]] = {
 
 
 def make(algorithm: str, nodes: Iterable[str] | Mapping[str, float | Node] = (), **options: Any) -> Placement:
-    """Create a placement by the name of its algorithm, such as "ring" or "maglev".
+    """Create a `Placement`, which assigns keys to ``nodes``, with the algorithm of the given name,
+    such as "ring" or "maglev".
 
-    ``options`` are ``hash`` and the options of the algorithm. Raises `Misuse` for an unknown algorithm or option, and
-    `Unsupported` for features that the algorithm lacks.
+    ``options`` may contain ``hash`` and the algorithm's own options. Raises `Misuse` for an unknown algorithm or
+    option, and `Unsupported` for features that the algorithm lacks.
     """
     made = _algorithm_named(algorithm)
     if unknown := options.keys() - {"hash", *made.options}:
@@ -37,7 +38,9 @@ def make(algorithm: str, nodes: Iterable[str] | Mapping[str, float | Node] = (),
 
 
 def from_dict(data: Mapping[str, Any]) -> Placement:
-    """Return a placement from the dictionary that its method `to_dict` returned."""
+    """Rebuild a `Placement` (an object that assigns keys to nodes) from the dictionary that its
+    ``to_dict`` method returned.
+    """
     return _algorithm_named(algorithm_in(data)).from_dict(data)
 
 

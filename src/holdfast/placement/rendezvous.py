@@ -34,7 +34,8 @@ class Rendezvous(Placement):
         return (cast(str, table.names[slot]) for slot in self._scores(table).walk(key_hash))
 
     def _shares(self, nodes: Mapping[str, Node]) -> Iterable[object]:
-        # The size of equal weights does not matter, so it must not change the fingerprint.
+        # If all nodes have the same weight, its value does not affect where keys go, so it must not affect the
+        # placement's fingerprint either.
         weights = [node.weight for node in nodes.values()]
         if len(set(weights)) <= 1:
             return [1.0] * len(weights)

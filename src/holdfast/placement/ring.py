@@ -67,7 +67,7 @@ class HashRing(Placement):
         if not nodes:
             raise self._refuse_empty()
         if not is_whole(n) or not 1 <= n <= len(nodes):
-            raise Misuse(f"n must be a whole number from 1 to the {len(nodes)} nodes there are, not {shown(n)}")
+            raise Misuse(f"n must be a whole number from 1 to {len(nodes)} (the number of nodes), not {shown(n)}")
         owners: dict[int, str] = {}
         for name in sorted(nodes):
             # If two nodes have the same point, it belongs to the first of them in alphabetical order.
@@ -81,7 +81,8 @@ class HashRing(Placement):
 
     @property
     def _deciding_options(self) -> tuple[str, ...]:
-        # The fingerprint contains the number of points of each node already, so ``points`` is left out.
+        # The option `points` need not go into the ring's fingerprint, which already includes
+        # each node's number of points.
         return ()
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
@@ -131,8 +132,9 @@ class HashRing(Placement):
         weight = super()._checked_weight(given, name)
         if weight > MAX_POINTS / self._points:
             raise Misuse(
-                f"the weight {weight:g} of node {name!r} with points={self._points} makes more than {MAX_POINTS}"
-                " points: weights are relative, so divide them all by the same number"
+                f"the weight {weight:g} of node {name!r} with points={self._points} would give it more than "
+                f"{MAX_POINTS} points on the hash ring: weights are relative, so divide them all by the same "
+                "number"
             )
         return weight
 

@@ -24,13 +24,14 @@ BITS = 47
 LINES = 10
 """The table divides the range from 1 to 2 into 2**LINES parts. Interpolation is at most 2e-7 too high."""
 _MASK = (1 << 64) - 1
-# The number of bits for interpolation: with more, the products would not fit into 64 bits.
+# This many bits are used to interpolate between two entries of the logarithm table. With more, the
+# products would overflow 64 bits.
 _REST = BITS - LINES - 11
 
 
 @cache
 def log2_table() -> tuple[int, ...]:
-    """Return a table of binary logarithms."""
+    """Return a lookup table of base-2 logarithms for evenly spaced values from 1 to 2, as fixed-point integers."""
     # The logarithms are integers in units of `2**-BITS`.
     # Floating-point results differ between machines, so compute with integers only.
     scale, logs = 1 << 128, [0]
@@ -59,7 +60,8 @@ def minus_log2(value: int) -> int:
 class Scores:
     """Finds the node with the highest score for a key (rendezvous hashing)."""
 
-    # With equal weights, the scores have the same order as the 64-bit numbers, so they are not computed.
+    # A node's score is derived from its weight and from a 64-bit hash of the node and the key. If all weights are
+    # equal, the hashes alone give the same ranking, so no scores are computed.
 
     __slots__ = ("_seeds", "_slots", "_weights", "seeds")
 
@@ -80,7 +82,9 @@ class Scores:
         return native("best", array("Q", self._seeds), array("I", self._slots), self._weights, log2_table())
 
     def walk(self, key_hash: int) -> Iterator[int]:
-        """Yield the numbers of all nodes, sorted by their scores for a key, the best first."""
+        """Yield the slot numbers of all nodes in order of preference for the key with this hash, by their
+        rendezvous hashing scores.
+        """
         ranked = self._ranked(self._numbers(key_hash))
         heapify(ranked)
         while ranked:
@@ -110,7 +114,7 @@ def scores_of(
     names: tuple[str | None, ...], nodes: Mapping[str, Node], known: Mapping[str, int] = MappingProxyType({})
 ) -> Scores:
     """Return an object that computes the score of each node for a key."""
-    # `names` has the names of the nodes by their numbers, and None for an unused number. `known` maps names to hashes
-    # that need not be computed again.
+    # `names` lists the node names by slot number, with None for an unused slot. `known` maps node names to their
+    # hashes, if these have been computed already.
     slots = {name: slot for slot, name in enumerate(names) if name is not None}
     return Scores(slots, {name: node.weight for name, node in nodes.items()}, known)

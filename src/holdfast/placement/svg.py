@@ -30,15 +30,15 @@ text {{ fill: #e6edf3 }}
 }}
 """
 
-# People with any colour vision can tell these colours by Okabe and Ito apart. The yellow is darker here, for white
-# pages.
+# This is the Okabe-Ito palette, whose colours people with colour blindness can tell apart. The yellow is darkened so
+# that it shows on white pages.
 _BASE = ("#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9", "#d55e00", "#c9b72c")
 _INVALID = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 _NARROW, _WIDE = frozenset("iljtfrI.,:;'|!()[]-/ "), frozenset("mwMW@%—…")
 
 
 def _mixed(colour: str, with_: int, part: float) -> str:
-    """Return a colour mixed with black or white."""
+    """Darken or lighten a ``#rrggbb`` colour by mixing it with black (``with_`` is 0) or white (255)."""
     # `part` is the share of black or white.
     channels = (int(colour[index : index + 2], 16) for index in (1, 3, 5))
     return "#" + "".join(f"{round(channel * (1 - part) + with_ * part):02x}" for channel in channels)
@@ -53,7 +53,9 @@ def safe(text: str) -> str:
 
 
 def text_width(text: str, size: float = 13) -> float:
-    """Return the approximate width of a text. The estimate is rather too high than too low."""
+    """Estimate the width of ``text`` in an SVG picture at the font size ``size``. The
+    estimate errs on the high side.
+    """
     ems = 0.0
     for mark in text:
         if unicodedata.combining(mark):
@@ -68,7 +70,7 @@ def text_width(text: str, size: float = 13) -> float:
 
 
 def _cut(text: str, width: float, size: float, head: float) -> str:
-    """Shorten a text with an ellipsis, so that it fits into a width."""
+    """Shorten ``text`` with an ellipsis until it fits into ``width`` when it is drawn at the font size ``size``."""
     # `head` is the share of the remaining text that comes from the beginning: 1 cuts the end off, and 0 the beginning.
     for length in range(len(text), 0, -1):
         first = round(length * head)
@@ -79,7 +81,9 @@ def _cut(text: str, width: float, size: float, head: float) -> str:
 
 
 def fitted(names: Iterable[str], width: float, size: float = 13) -> dict[str, str]:
-    """Shorten names so that they fit into ``width``, and as many as possible stay different."""
+    """Return a dict that maps each name to a label that fits into ``width`` at the font size ``size``. Names are cut at
+    the end, middle or start, whichever keeps the most labels distinct.
+    """
     whole = list(names)
     ways = [{name: _cut(name, width, size, head) for name in whole} for head in (1.0, 0.5, 0.0)]
     return max(ways, key=lambda way: len(set(way.values())))
@@ -124,7 +128,9 @@ class Canvas:
         self, centre: tuple[float, float], radius: float, width: float, spans: Iterable[tuple[float, float]],
         paint: str, hover: str,
     ) -> None:  # fmt: skip
-        """Draw parts of a ring."""
+        """Draw the arcs ``spans`` of a ring around ``centre`` as one SVG path, with the attributes ``paint``
+        and the tooltip ``hover``.
+        """
         path = "".join(_piece(centre, radius - width / 2, radius + width / 2, start, stop) for start, stop in spans)
         if path:
             self.add(f'<path d="{path}" {paint}><title>{safe(hover)}</title></path>')

@@ -23,7 +23,9 @@ from .scores import Scores, scores_of
 
 @dataclass(slots=True)
 class PlacementState:
-    """The nodes (servers) of a placement at one moment, with their zones."""
+    """A snapshot of the nodes (servers) over which a hashing algorithm distributes keys, and of
+    the zones that they are in.
+    """
 
     # `zones` is empty if no node has a zone.
 
@@ -36,9 +38,10 @@ class PlacementState:
 
 
 class PlacementView(Lookup):
-    """Finds the nodes (servers) to which keys belong.
+    """A read-only mapping from keys to the nodes (servers) that they belong to.
 
-    Lookups take no lock: each sees the nodes before or after a change, never a mixture.
+    Lookups need no lock. If the set of nodes changes meanwhile, a lookup sees either the old set or
+    the new one, never a mixture.
     """
 
     algorithm: ClassVar[str]
@@ -57,8 +60,6 @@ class PlacementView(Lookup):
     """The fields of `to_dict` that record the order in which nodes were added and removed; only if ``ordered``."""
 
     _hash: str
-
-    # -- finding nodes
 
     def get_nodes(self, key: Key, n: int, *, exclude: Iterable[str] = ()) -> list[str]:
         """Return the ``n`` different nodes that have the copies of ``key``, the primary first.
@@ -79,7 +80,9 @@ class PlacementView(Lookup):
             raise Misuse("every node is excluded") if state.nodes else self._refuse_empty()
         if not 1 <= n <= left:
             without = " that are not excluded" if excluded else ""
-            raise Misuse(f"n must be from 1 to the {left} nodes there are{without}, not {shown(n)}")
+            raise Misuse(
+                f"n must be from 1 to {left}, not {shown(n)}: you cannot ask for more than the number of nodes{without}"
+            )
         return list(islice(self._preference(table, table.hash(key), excluded), n))
 
     def iterate_nodes(self, key: Key) -> Iterator[str]:
@@ -90,15 +93,19 @@ class PlacementView(Lookup):
         return self._preference(table, table.hash(key), frozenset())
 
     def arcs(self, n: int = 1) -> list[tuple[int, tuple[str, ...]]]:
-        """Divide all hashes into ranges, and return the nodes that have the keys of each range.
+        """Return the arcs of the hash ring: the ranges of hash values, each with the ``n`` nodes that store its keys.
 
-        Each range is given by its last hash, in ascending order, with its ``n`` nodes. Only hash rings have ranges;
-        other algorithms raise `Unsupported`.
+        The result is a list of pairs (last hash of the range, nodes), in ascending order. Algorithms other than hash
+        rings have no such ranges, and raise `Unsupported`.
         """
-        raise Unsupported(f"{type(self).__name__} has no ranges of hashes, only HashRing does: give keys")
+        raise Unsupported(
+            f"{type(self).__name__} has no ranges of hashes to assign to nodes (only HashRing does): give "
+            "keys explicitly instead"
+        )
 
     def _order(self, table: Table, key_hash: int) -> Iterator[str]:
-        # The scores spread the keys of a failed node evenly over the other nodes.
+        # After the key's primary node, order the nodes by a score computed for each key, so that the keys of a failed
+        # node spread evenly over the others.
         assert table.finder is not None
         primary = table.finder.find(key_hash)
         yield cast(str, table.names[primary])
@@ -133,7 +140,7 @@ class PlacementView(Lookup):
     def _refuse_empty(self) -> Misuse:
         return Misuse("there are no nodes: add_node first")
 
-    # -- the nodes
+    # The following properties and methods describe the placement's nodes.
 
     @property
     def nodes(self) -> Mapping[str, Node]:
@@ -142,7 +149,9 @@ class PlacementView(Lookup):
 
     @property
     def slots(self) -> tuple[str | None, ...]:
-        """The names of the nodes, in the order of their numbers. None stands for an unused number."""
+        """The names of the nodes, indexed by the slot number that this placement gives each
+        node. An unused slot is None.
+        """
         return self._table.names
 
     @property
@@ -165,13 +174,13 @@ class PlacementView(Lookup):
     def _described_size(self) -> str:
         return f"{len(self)} nodes"
 
-    # -- identity
+    # The following methods describe a placement, so that it can be compared with another one or saved.
 
     def fingerprint(self) -> str:
-        """Return a short text that identifies how this placement assigns keys.
+        """Return a short hash of everything that determines which nodes a key is assigned to.
 
-        If two programs have the same fingerprint, they find the same nodes for every key. It is no protection against
-        manipulation.
+        Programs that get the same fingerprint find the same nodes for every key. The hash is not cryptographic, so it
+        does not protect against deliberate tampering.
         """
         table = self._table
         nodes: Mapping[str, Node] = dict(sorted(table.state.nodes.items()))

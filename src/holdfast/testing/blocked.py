@@ -19,7 +19,9 @@ RUNS_S = 1.0
 
 @dataclass(slots=True)
 class _Place:
-    """The instruction at which a thread was last seen asleep, and how often in a row."""
+    """The bytecode instruction at which a thread was last seen, and how many checks in a row have
+    found the thread asleep there.
+    """
 
     instruction: object
     runs_since: float
@@ -53,7 +55,9 @@ class BlockedThreads:
         return place.looks >= LOOKS or monotonic() - place.runs_since > RUNS_S
 
     def forget(self, thread: threading.Thread) -> None:
-        """Forget what was seen of a thread, since it waits for the simulated clock now."""
+        """Discard the earlier observations of where ``thread`` was blocked. This is called when the thread is waiting
+        for the simulated clock instead.
+        """
         self._places.pop(thread, None)
 
 

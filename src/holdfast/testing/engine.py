@@ -18,9 +18,9 @@ OPS = frozenset(get_args(Op))
 
 
 class Fault(AbstractContextManager["Fault"]):
-    """A failure of the simulated lock server that a test has asked for.
+    """A failure that a test has injected into the simulated lock server.
 
-    It ends with the ``with`` block, if it is used in one.
+    If it is used as a context manager, the failure ends when the ``with`` block does.
     """
 
     def __init__(self, engine: ScriptedEngine, times: float, op: Op | None, done: bool) -> None:
@@ -58,7 +58,7 @@ class ScriptedEngine(MemoryEngine):
         if op is not None and op not in OPS:
             raise Misuse(f"op must be one of {', '.join(sorted(OPS))}, not {op!r}")
         if times is not None and times < 1:
-            raise Misuse(f"times must be a whole number from 1 on, or None for all calls, not {times!r}")
+            raise Misuse(f"times must be a positive integer, or None to make all calls fail, not {times!r}")
         fault = Fault(self, float("inf") if times is None else times, op, done)
         self.faults.append(fault)
         return fault
@@ -69,9 +69,10 @@ class ScriptedEngine(MemoryEngine):
             fault.times_left = 0
 
     def next_fault(self, op: str) -> Fault | None:
-        """Return the failure that a test has ordered for this call of ``op``, or None if the call succeeds.
+        """Return the fault that the test has scheduled for this call of the operation ``op``, or None
+        if the call should succeed.
 
-        Each failure is returned only as often as the test has asked for.
+        Each fault is returned only as many times as the test has specified.
         """
         for fault in self.faults:
             if fault.times_left > 0 and fault.op in (None, op):
@@ -103,7 +104,7 @@ def make_losable(handle: Any) -> None:
 
 
 class ScriptedLink(MemoryLink):
-    """A blocking connection to a lock server in memory. It raises the errors that a test has asked for."""
+    """A blocking connection to an in-memory lock server for tests. It raises the errors that the test has scheduled."""
 
     engine: ScriptedEngine
 
@@ -113,13 +114,18 @@ class ScriptedLink(MemoryLink):
             if fault is None:
                 return super().call(request, timeout_s)
             if not fault.done:
-                raise Unavailable(f"the test made {request.op} unavailable")
+                raise Unavailable(
+                    f"the test made {request.op} unavailable: this is a simulated failure, and the request was "
+                    "not executed"
+                )
             super().call(request, timeout_s)
-            raise OutcomeUnknown(f"the test lost the reply of {request.op}")
+            raise OutcomeUnknown(f"the test lost the reply of {request.op} on purpose, after the request was executed")
 
 
 class AsyncScriptedLink(AsyncMemoryLink):
-    """An asyncio connection to a lock server in memory. It raises the errors that a test has asked for."""
+    """An asyncio connection to a `ScriptedEngine`, the in-memory lock server for tests. Its calls fail with the
+    errors that the test has set up.
+    """
 
     def __init__(self, engine: ScriptedEngine) -> None:
         super().__init__(engine)

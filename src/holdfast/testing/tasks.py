@@ -35,7 +35,9 @@ MAX_ITERATIONS = 20_000
 
 
 class FakeTaskMailbox(TaskMailbox):
-    """A queue of notifications for one waiting asyncio task. The simulated clock can also wake the task without any."""
+    """A notification queue for one waiting asyncio task in tests. The simulated clock can wake
+    the task even if it is empty.
+    """
 
     __slots__ = ()
 
@@ -84,10 +86,12 @@ class AsyncClock:
         finally:
             self._moving = False
 
-    # -- for the runtime
+    # The following methods are called by the client's runtime, not by tests.
 
     def use(self) -> None:
-        """Record that a task uses the client. The simulated clock does not move before the task waits."""
+        """Record that a task is active in the client, so that the simulated clock does not
+        advance until that task waits.
+        """
         self._steps += 1
 
     async def wait(self, mailbox: FakeTaskMailbox, deadline: float, moves_after_s: float) -> Signal | None:
@@ -131,7 +135,10 @@ class AsyncClock:
             quiet = quiet + 1 if steps == self._steps else 0
             if quiet == QUIET_ITERATIONS:
                 return
-        raise TimeoutError(f"the tasks did not come to rest in {MAX_ITERATIONS} iterations of the event loop")
+        raise TimeoutError(
+            "the simulated clock cannot advance, because tasks were still using the client after "
+            f"{MAX_ITERATIONS} iterations of the event loop"
+        )
 
     def _next_alarm(self) -> float:
         return min((deadline for _, deadline in self._waits.values()), default=NEVER_S)
@@ -145,7 +152,9 @@ class AsyncClock:
 
 
 class FakeTasks(AsyncioRuntime):
-    """The time and background work of an asyncio test client, on a simulated clock. Random numbers are always 0.5."""
+    """The runtime of an asyncio test client: it sleeps and runs background tasks on a simulated clock. Its
+    random numbers are always 0.5.
+    """
 
     def __init__(self, engine: ScriptedEngine, clock: AsyncClock) -> None:
         super().__init__(engine.async_link(), clock.now)

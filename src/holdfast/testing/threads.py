@@ -53,7 +53,9 @@ class FakeThreadMailbox:
             self._changed.notify_all()
 
     def begin_wait(self) -> None:
-        """Remove all notifications, so that the mailbox's thread waits for the next one."""
+        """Discard all queued notifications, so that the thread that owns this mailbox
+        blocks until a new one arrives.
+        """
         self.signals.clear()
 
 
@@ -99,10 +101,12 @@ class Clock:
                 self._set(until)
                 self._settle()
 
-    # -- for the runtime
+    # The following methods are called by the simulated client, not by tests.
 
     def use(self) -> None:
-        """Record that this thread uses the client. The simulated clock does not move before the thread waits."""
+        """Register the current thread as a user of the test client. The simulated clock advances only while
+        all such threads are waiting.
+        """
         self._users.add(threading.current_thread())
 
     def wait(self, mailbox: FakeThreadMailbox, deadline: float, moves_after_s: float | None = None) -> Signal | None:
@@ -128,19 +132,26 @@ class Clock:
 
     @contextlib.contextmanager
     def joining(self) -> Generator[FakeThreadMailbox]:
-        """Count the calling thread as idle inside the block while another thread works for it."""
+        """Return a context manager in which the simulated clock treats the calling thread as idle. Use it while
+        waiting for a helper thread.
+
+        It yields the mailbox (notification queue) that the clock uses to track this wait.
+        """
         mailbox = FakeThreadMailbox(self.changed)
         mailbox.post(Signal(model.NUDGE))
         with self._waiting(mailbox, NEVER_S):
             yield mailbox
 
     def start(self, thread: threading.Thread) -> None:
-        """Start a background thread of holdfast. The clock moves only while this thread waits."""
+        """Start one of holdfast's background threads, and register it so that the simulated clock advances only
+        while the thread is blocked.
+        """
         with self.changed:
             thread.start()
             self._spawned.add(thread)
 
-    # -- which threads wait, and which work
+    # The following methods track which threads are waiting and which are still working, to decide when the
+    # simulated clock may advance.
 
     @contextlib.contextmanager
     def _waiting(self, mailbox: FakeThreadMailbox, deadline: float) -> Generator[threading.Thread]:
@@ -171,7 +182,9 @@ class Clock:
         return not mailbox.signals and self._now < deadline
 
     def _busy(self) -> threading.Thread | None:
-        """Return a thread that uses the client and is still running, or None if all of them wait."""
+        """Return a thread of the test that uses the holdfast client and is not blocked, or None if all such threads are
+        waiting. The calling thread is ignored.
+        """
         frames = _current_frames()
         for thread in {*self._users, *self._spawned} - {threading.current_thread()}:
             if self._is_idle(thread):
@@ -182,11 +195,14 @@ class Clock:
                     return thread
         return None
 
-    # -- moving the clock; the caller holds ``changed``, which is free while a thread waits
+    # The following methods advance the simulated clock. The caller must hold the condition variable `changed`, which is
+    # released while a thread waits on it.
 
     @contextlib.contextmanager
     def _move(self) -> Generator[None]:
-        """Let only this thread move the clock in this ``with`` block. Then wake all waiting threads."""
+        """Reserve the simulated clock for the duration of a ``with`` block, so that only the calling thread advances
+        it. Wake all waiting threads when the block ends.
+        """
         self._moving = True
         try:
             yield
@@ -195,7 +211,9 @@ class Clock:
             self.changed.notify_all()
 
     def _settle(self) -> None:
-        """Wait until all threads that use the client are waiting, or have ended."""
+        """Wait until every other thread that uses the test client is blocked or has ended, so that the
+        simulated clock can move on.
+        """
         self._await(lambda: self._busy() is None, "the threads to come to rest")
 
     def _await(self, settled: Callable[[], bool], what: str) -> None:
@@ -203,7 +221,8 @@ class Clock:
         while not settled():
             if monotonic() > give_up_at:
                 raise TimeoutError(
-                    f"the clock waited {STUCK_S:g} real seconds for {what}; still working: {self._busy()}"
+                    f"the simulated clock waited {STUCK_S:g} real seconds for {what} and gave up; thread "
+                    f"still working: {self._busy()}"
                 )
             # Nothing notifies this thread when another thread ends, so the timeout is short.
             self.changed.wait(0.0005)
@@ -231,7 +250,9 @@ def _current_frames() -> dict[int, FrameType]:
 
 
 def _drives(frame: FrameType | None) -> bool:
-    """Return whether a thread that executes ``frame`` now is running code of holdfast."""
+    """Return whether the call stack that ends in ``frame`` includes `drive`, which means that its thread is inside a
+    blocking call of holdfast.
+    """
     while frame is not None:
         if frame.f_code is drive.__code__:
             return True
@@ -240,7 +261,9 @@ def _drives(frame: FrameType | None) -> bool:
 
 
 class FakeThreads(ThreadRuntime):
-    """The time and background work of a blocking test client, on a simulated clock. Random numbers are always 0.5."""
+    """The runtime of a blocking test client: it sleeps and runs background threads on a simulated clock. Its
+    random numbers are always 0.5.
+    """
 
     def __init__(self, engine: ScriptedEngine, clock: Clock) -> None:
         super().__init__(engine.blocking_link(), clock.now)
@@ -320,17 +343,18 @@ class FakeClient(sync.Client):
         return FakeSession(self.engine, runtime, patience_s=self._patience_s, owner=sync.whoami(), hooks=self._hooks)
 
     def other(self) -> FakeClient:
-        """Return another client, as another process would have.
+        """Return a new test client that plays the role of another process.
 
-        It shares the engine and the clock, and closes with this one.
+        It shares this client's engine and simulated clock, and is closed when this client is closed.
         """
         self._others.append(FakeClient(self.engine, self.clock, self._patience_s, self._hooks))
         return self._others[-1]
 
     def lose(self, lease: LeaseBase) -> None:
-        """Take a lock away from its holder, as if the engine had evicted it.
+        """Make the holder of ``lease`` lose its lock, as if the engine had evicted it.
 
-        ``lease.lose()`` does so, too, but type checkers do not know that method.
+        This is the same as ``lease.lose()``, a method that only test leases have and that type
+        checkers therefore do not know.
         """
         take_away(lease)
 

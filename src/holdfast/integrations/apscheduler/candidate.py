@@ -37,7 +37,10 @@ LOOK_SHARE = 0.05
 
 
 class SchedulerCandidate:
-    """Takes part in the election for one scheduler, and stores when the jobs in the scheduler's memory ran."""
+    """The leader-election candidate of one APScheduler scheduler.
+
+    It also stores when the scheduler's in-memory jobs last ran, so that the next leader can continue their schedules.
+    """
 
     def __init__(self, scheduler: Any, client: Client, election: Election) -> None:
         self._scheduler = scheduler
@@ -72,7 +75,7 @@ class SchedulerCandidate:
         self._thread = threading.Thread(target=self._run, name="holdfast-apscheduler", daemon=True)
         self._thread.start()
 
-    # -- called by the scheduler
+    # The following methods are called by the scheduler, not by this object's background thread.
 
     @property
     def leads(self) -> bool:
@@ -83,49 +86,60 @@ class SchedulerCandidate:
         leads = self.leads
         self._closing = True
         self._news.set()
-        if leads:  # so that another scheduler leads at once, even if this program ends now
+        if leads:  # wait for the resignation, so that another scheduler takes over at once even if this program exits
             self._thread.join(RESIGN_S)
 
     def note_change(self) -> None:
-        """Note that the scheduler was paused or resumed, or has a new job store."""
+        """Wake the election thread, because the APScheduler scheduler was paused or resumed, or has a new job store."""
         self._news.set()
 
     def note_next_look(self, wait_s: float | None, failed: bool) -> None:
-        """Note after how many seconds the scheduler will look for due jobs again; None if it waits to be woken.
+        """Record that the scheduler will next check for due jobs in ``wait_s`` seconds, or only when
+        it is woken if that is None.
 
-        ``failed`` says that it could not start all due jobs, so that the next ones may be late.
+        ``failed`` means that the scheduler could not start all due jobs this time, so the next ones may be late.
         """
         self._delay_s = RETRY_S if failed else 0.0
         if not failed:
-            self._gap_s = 0.0  # All jobs that fell due while nobody led have been started.
-        # Less a tenth, since the scheduler always looks a moment after the next job is due.
+            # This scheduler has caught up on the jobs that became due while no scheduler was the leader.
+            self._gap_s = 0.0
+        # Subtract 0.1 s, because the scheduler always wakes up slightly after the next job is due.
         self._looks_at = float("inf") if wait_s is None else wall() + wait_s - 0.1
 
     def note_run(self, job: Any, run_time: datetime) -> None:
-        """Note a run of a job that only this process has in its memory."""
+        """Record that ``job``, a job from an in-memory job store, ran at ``run_time``. The time is later saved, so that
+        the scheduler that is elected leader next knows when the job last ran.
+        """
         self._last_runs.note(job.id, run_time.timestamp())
         self._is_stored = False
         self._news.set()
 
     def allowed_delay_s(self, run_time: datetime, private: bool) -> float:
-        """Return by how many seconds a run may be late because nobody led, or nobody knew of the job.
+        """Return how many extra seconds a job's run that was due at ``run_time`` may be late
+        before it counts as missed.
 
-        APScheduler would count such runs as missed, although some scheduler was up.
+        The allowance covers the time in which no scheduler was the leader or knew of the job. Without it,
+        APScheduler would skip such runs although a scheduler was running. ``private`` says whether the job exists
+        only in this scheduler's memory.
         """
         if run_time.timestamp() >= self._leads_since:
             return self._delay_s
         return max(self._delay_s, self._private_gap_s if private else self._gap_s)
 
     def continue_schedule(self, job: Any) -> None:
-        """Set the next run time of a job as if this process had run the earlier leaders' jobs."""
+        """Set a job's next run time from its last run under an earlier leader, so that its schedule
+        continues after a failover.
+        """
         last = self._last_runs.take(job.id)
-        if last is None or job.next_run_time is None:  # None: the job is paused
+        if last is None or job.next_run_time is None:  # APScheduler sets no next run time for a paused job
             return
         now = datetime.now(UTC)
         due = job.trigger.get_next_fire_time(datetime.fromtimestamp(last, self._scheduler.timezone), now)
         if due is not None:
             job.modify(next_run_time=due)
-        elif job.next_run_time <= now:  # With a later date, it is a new job with an id that was used before.
+        elif job.next_run_time <= now:
+            # The job's trigger has no runs left, so remove the job. (If its next run time were in the future, it would
+            # be a new job that reuses an old id, and would be kept.)
             log.info("the job %s has run on another machine, and does not run again", job.id)
             job.remove()
 
@@ -133,12 +147,12 @@ class SchedulerCandidate:
         self._request = request
         self._news.set()
 
-    # -- the thread
+    # The following methods run in the background thread that takes part in the election.
 
     def _run(self) -> None:
         while not self._closing:
             if self._is_paused():
-                # Another scheduler has to run the jobs.
+                # While this scheduler is paused, stay out of the election, so that another scheduler runs the jobs.
                 self._wait()
                 self._waits_since = monotonic()
                 continue
@@ -150,14 +164,24 @@ class SchedulerCandidate:
             except AcquireTimeout:
                 self._busy_at = monotonic()
             except Misuse as wrong:
-                if threading.main_thread().is_alive():  # Otherwise the program ends, and has closed the client.
+                if threading.main_thread().is_alive():
+                    # Warn only while the main thread is running. After that, the error just means that the program
+                    # closed its client on exit.
                     log.warning("this scheduler runs no more jobs: %s", wrong)
                 return
             except HoldfastError as trouble:
-                log.warning("this scheduler runs no jobs, and tries again in %g s: %s", RETRY_S, trouble)
+                log.warning(
+                    "this scheduler cannot run jobs at the moment, and will try to become the leader again in %g s: %s",
+                    RETRY_S,
+                    trouble,
+                )
                 self._wait(RETRY_S)
-            except Exception:  # For example from a trigger. Without this thread, nobody might run jobs any more.
-                log.exception("this scheduler runs no jobs, and tries again in %g s", RETRY_S)
+            except Exception:
+                # A job's trigger may raise anything. This thread must survive, or jobs might never run again.
+                log.exception(
+                    "because of an unexpected error, this scheduler runs no jobs for now, and tries again in %g s",
+                    RETRY_S,
+                )
                 self._wait(RETRY_S)
             finally:
                 self._leadership = None
@@ -173,7 +197,8 @@ class SchedulerCandidate:
         ttl_s = leadership.remaining_s
         now = monotonic()
         self._gap_s = min(now - self._waits_since, now - self._busy_at + ttl_s)
-        # The last run of a private job is stored, so it is known which ones fell due before this process was started.
+        # In-memory jobs continue from the run times that the previous leader stored, so a run may have become due even
+        # before this process started. Allow such runs to be late by at least two lease lengths.
         self._private_gap_s = max(self._gap_s, 2 * ttl_s)
         self._leads_since = wall()
         self._is_stored = False
@@ -195,13 +220,19 @@ class SchedulerCandidate:
         self._finish_jobs(leadership, cell)
 
     def _finish_jobs(self, leadership: Leadership, cell: OpenCell) -> None:
-        """Start no more jobs, and store which ones were started. After a request to hand over, wait until they end."""
-        with self._scheduler._jobstores_lock:  # The scheduler holds it until it has stored the jobs that it started.
+        """Stop starting scheduled jobs, and save their last run times in ``cell`` for the next leader.
+
+        If this scheduler was asked to hand over its leadership, also wait until its running jobs have ended.
+        """
+        # APScheduler holds this lock until it has stored the jobs that it has just started, so this waits for that.
+        with self._scheduler._jobstores_lock:
             self._leadership = None
         if leadership.is_leader and not self._is_stored:
             self._store_last_runs(cell)
         if self._request is not None:
-            log.info("%s asks this scheduler to hand over %s", self._request.owner, self._election.name)
+            log.info(
+                "%s asks this scheduler to hand over the leadership of %s", self._request.owner, self._election.name
+            )
             while leadership.is_leader and not self._closing and self._running_jobs():
                 time.sleep(LOOK_S)
 
@@ -209,18 +240,27 @@ class SchedulerCandidate:
         return sum(sum(executor._instances.values()) for executor in [*self._scheduler._executors.values()])
 
     def _stay_out(self) -> None:
-        """Do not take part in the election for as long as the last request to hand over says."""
+        """Wait before campaigning again, for the ``stay_out_s`` seconds given in the last request
+        for this leader to resign.
+        """
         until = monotonic() + (0.0 if self._request is None else self._request.stay_out_s)
         while not self._closing and (left_s := until - monotonic()) > 0:
             self._wait(left_s)
 
     def _store_last_runs(self, cell: OpenCell) -> None:
-        """Store when the jobs in memory ran last. If the engine cannot be reached, this has to be tried again."""
-        self._is_stored = True  # before the record is made, since another run may come at any time
+        """Save the last run times of the jobs in in-memory job stores to ``cell``, where the
+        next leader will find them.
+
+        If the write fails while this scheduler still leads, log a warning and clear ``_is_stored``,
+        so that it is retried later.
+        """
+        # Set this flag before building `record`, so that a job that runs meanwhile can clear it and cause another save.
+        self._is_stored = True
         record = b"{}"
         if self._stores(private=True):
             present = {job.id for job in self._private_jobs()}
-            if self._scheduler.state != base.STATE_STOPPED:  # A shutdown removes all jobs from memory.
+            if self._scheduler.state != base.STATE_STOPPED:
+                # Keep the previous set of job ids after a shutdown, which removes all jobs from memory.
                 self._present = present
             record = self._last_runs.dump(self._present, self._client.capabilities.max_value_bytes)
         try:
@@ -228,8 +268,9 @@ class SchedulerCandidate:
                 cell.put(record)
         except (LeaseLost, StaleToken):
             raise
-        except HoldfastError as trouble:  # The scheduler goes on for as long as it has the lease.
-            log.warning("it was not stored which jobs ran last; trying again soon: %s", trouble)
+        except HoldfastError as trouble:
+            # This error is not fatal: the scheduler keeps running jobs as long as it holds the leader's lease.
+            log.warning("could not store when the scheduler's in-memory jobs ran last; trying again soon: %s", trouble)
             self._is_stored = False
 
     def _stores(self, private: bool) -> list[Any]:
@@ -240,9 +281,11 @@ class SchedulerCandidate:
             return [job for store in self._stores(private=True) for job in store.get_all_jobs()]
 
     def _find_new_jobs(self) -> None:
-        """Wake the scheduler if another process has added a job that is due before the scheduler looks again."""
+        """Wake the scheduler if another process has added a job to a shared job store that is due before
+        the scheduler's next wake-up.
+        """
         if not self._scheduler._jobstores_lock.acquire(blocking=False):
-            return  # The scheduler is looking itself.
+            return  # The scheduler holds the lock, so it is checking its job stores itself right now.
         began = monotonic()
         try:
             for store in self._stores(private=False):
@@ -257,7 +300,9 @@ class SchedulerCandidate:
         self._look_s = max(LOOK_S, (monotonic() - began) / LOOK_SHARE)
 
     def _wait(self, timeout_s: float | None = None) -> None:
-        """Wait until there is news: a run, or a change of the scheduler's state or of its job stores."""
+        """Block until a job has run, the scheduler's state or its job stores have changed, or
+        ``timeout_s`` seconds have passed.
+        """
         self._news.wait(timeout_s)
         self._news.clear()
 

@@ -14,9 +14,11 @@ from .modules import is_private
 
 
 class JobStores(dict[str, Any]):
-    """The job stores of a scheduler by their aliases.
+    """A replacement for APScheduler's dict of job stores, keyed by alias. It lets the scheduler check again before each
+    due job that it may still run jobs.
 
-    ``is_processing`` returns whether the calling thread starts due jobs, and ``may_run`` whether it may start another.
+    ``is_processing()`` returns whether the calling thread is currently starting due jobs. ``may_run()`` returns whether
+    the scheduler may start another one.
     """
 
     def __init__(self, stores: dict[str, Any], is_processing: Callable[[], bool], may_run: Callable[[], bool]) -> None:
@@ -31,7 +33,9 @@ class JobStores(dict[str, Any]):
 
 
 class _RecheckingStore:
-    """A job store that checks each due job again when it is its turn."""
+    """A wrapper for an APScheduler job store that rechecks each due job just before it starts, because the job may have
+    changed or this scheduler may no longer be the leader.
+    """
 
     def __init__(self, store: Any, may_run: Callable[[], bool]) -> None:
         self._store = store
@@ -41,12 +45,14 @@ class _RecheckingStore:
         return getattr(self._store, name)
 
     def get_due_jobs(self, now: datetime) -> Iterator[Any]:
-        # This is no generator, because APScheduler handles errors of the job store only around this call.
+        # This method must not be a generator: APScheduler catches job store errors only during this call, not while
+        # it iterates over the result.
         return self._recheck(self._store.get_due_jobs(now))
 
     def _recheck(self, jobs: list[Any]) -> Iterator[Any]:
         for number, job in enumerate(jobs):
-            # APScheduler passes over a job that has been paused or postponed meanwhile.
+            # Reload the job from a shared job store, so that APScheduler skips it if it has been paused or
+            # postponed in the meantime.
             present = job if number == 0 or is_private(self._store) else self._store.lookup_job(job.id)
             if not self._may_run():
                 return

@@ -22,30 +22,33 @@ class LastRuns:
         """The last runs in other processes of which this process's jobs do not know yet."""
 
     def note(self, job_id: str, at: float) -> None:
-        """Note that this process ran a job. Any thread may call this."""
+        """Record that this process ran the APScheduler job ``job_id``, which was due at the Unix time
+        ``at``. Any thread may call this.
+        """
         if not RANDOM_ID.fullmatch(job_id):
             self._all[job_id] = at
         self._elsewhere.pop(job_id, None)
 
     def load(self, stored: bytes | None) -> None:
-        """Add what the last leader stored."""
+        """Merge in the last run times of jobs that the previous leader stored as JSON."""
         for job_id, at in json.loads(stored or b"{}").items():
-            # This process may have run the job later without being able to store that.
+            # Keep the later time, because this process may have run the job more recently and failed to store that.
             if at > self._all.get(job_id, 0.0):
                 self._all[job_id] = self._elsewhere[job_id] = at
 
     def take(self, job_id: str) -> float | None:
-        """Return when another process ran this job last, if this process's job does not know of it yet.
+        """Return the time at which another process last ran the job ``job_id``, so that the
+        local schedule can catch up.
 
-        A second call returns None.
+        Each such time is returned only once. Returns None if there is none to report.
         """
         return self._elsewhere.pop(job_id, None)
 
     def dump(self, present: Collection[str], max_bytes: int) -> bytes:
-        """Return what to store for the next leader. ``present`` has the ids of the jobs in this process's memory.
+        """Serialize the jobs' last run times as JSON, for the scheduler that becomes leader next.
 
-        If that is more than ``max_bytes``, leave out the jobs that ran longest ago. The next leader begins their
-        schedule anew.
+        ``present`` contains the ids of the jobs in this process's memory. If the result would exceed ``max_bytes``, the
+        jobs that ran longest ago are left out, and the next leader starts their schedules afresh.
         """
         absent = [job_id for job_id in self._all.copy() if job_id not in present]
         if len(absent) > KEPT:

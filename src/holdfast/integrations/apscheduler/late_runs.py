@@ -13,10 +13,10 @@ AllowedDelay = Callable[[Any, datetime], float]
 
 
 class TolerantExecutor:
-    """An executor of APScheduler that allows some runs to be later than the job's misfire_grace_time.
+    """A wrapper of an APScheduler executor that lets some runs of a job start later than its misfire_grace_time allows.
 
-    ``on_submit`` is called with the job and its run times before the job is started. If it returns False, the job is
-    not started.
+    ``on_submit`` is called with the job and its run times before the job is started. If it returns
+    False, the job is not started.
     """
 
     def __init__(

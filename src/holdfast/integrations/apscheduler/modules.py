@@ -22,5 +22,7 @@ except ModuleNotFoundError as missing:
 
 
 def is_private(jobstore: object) -> bool:
-    """Return whether only this process has the jobs of a job store. All other job stores are taken to be shared."""
+    """Return whether an APScheduler job store is private to this process. Only in-memory stores are; all
+    others are assumed to be shared.
+    """
     return isinstance(jobstore, memory.MemoryJobStore)

@@ -62,7 +62,8 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
 
     def remove_job(self, job_id: str, jobstore: str | None = None) -> None:
         if jobstore is not None and self._is_processing() and self.state == base.STATE_STOPPED:
-            # A shutdown has begun since the job's last run. APScheduler would leave the job to the next leader.
+            # The scheduler began to shut down after it started the job's final run. Remove the job from its store
+            # directly, because APScheduler would now leave it there for the next leader.
             self._jobstores[jobstore].remove_job(job_id)
         else:
             super().remove_job(job_id, jobstore)
@@ -88,9 +89,12 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
             wait_s = super()._process_jobs()
             self._not_stored = None
         except Exception as trouble:
-            # Otherwise APScheduler's thread would end, while this scheduler goes on leading.
+            # Catch every error: it would end APScheduler's thread, and this process would stay the
+            # leader without running any jobs.
             if isinstance(trouble, jobstores.JobLookupError) and self._not_stored is None:
-                log.info("another process removed a job while it was due: %s", trouble)
+                log.info(
+                    "another process removed a job from the job store while this scheduler was starting it: %s", trouble
+                )
                 wait_s = 0.0
             else:
                 log.exception("a job store failed; this scheduler tries again in %g s", RETRY_S)
@@ -126,10 +130,11 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         super()._real_add_job(job, jobstore_alias, replace_existing)
 
     def _keep_next_run_time(self, job: Any, jobstore: Any) -> None:
-        """Keep the next run time that a job has in a shared job store, while another scheduler runs it.
+        """Give ``job`` the next run time that is already saved for it in the shared ``jobstore``, if
+        another scheduler is the leader.
 
-        This is for jobs that were added before the start. Otherwise each process that starts would postpone the jobs of
-        all.
+        This is for jobs that are added before the scheduler starts and replace a saved job. Otherwise every process
+        that starts would reset the next run time, and so postpone the job for all schedulers.
         """
         if jobstore is None or is_private(jobstore):
             return
@@ -142,7 +147,9 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
             try:
                 self._another_leads = self._election.leader() is not None
             except HoldfastError as trouble:
-                log.warning("it is not known whether another scheduler runs the jobs: %s", trouble)
+                log.warning(
+                    "cannot find out whether another scheduler runs the jobs, so assuming that one does: %s", trouble
+                )
                 self._another_leads = True
             self._asked_at = monotonic()
         return self._another_leads

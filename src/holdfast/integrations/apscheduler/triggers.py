@@ -19,8 +19,10 @@ def is_same_trigger(new: Any, stored: Any) -> bool:
 
 
 def _has_default_start(trigger: Any) -> bool:
-    """Return whether this is an interval that counts from the moment at which it was made, as it does by default.
+    """Return whether ``trigger`` is an APScheduler interval trigger with the default start date, which is based
+    on the time of its creation.
 
-    APScheduler does not note that. But such a moment, unlike a date that a programmer gives, is no whole second.
+    APScheduler does not record this, so it is inferred: a default start date has microseconds, whereas a date that a
+    programmer gives is a whole second.
     """
     return hasattr(trigger, "interval") and bool(trigger.start_date.microsecond)

@@ -32,12 +32,14 @@ _filling: ContextVar[frozenset[str]] = ContextVar("holdfast_filling", default=fr
 
 
 async def _run(function: Callable[..., Any], *args: Any, **options: Any) -> Any:
-    """Call a blocking function in the thread for such functions."""
+    """Call a blocking function in the thread that Django uses for a request's synchronous
+    code, and return its result.
+    """
     return await _sync.sync_to_async(function, thread_sensitive=True)(*args, **options)
 
 
 def _in_thread(name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
-    """Return the async form of a blocking method."""
+    """Return an async method that calls the cache's blocking method ``name`` in another thread."""
 
     async def call(self: Any, *args: Any, **options: Any) -> Any:
         return await _run(getattr(self, name), *args, **options)
@@ -48,7 +50,7 @@ def _in_thread(name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
 
 
 class AsyncMethods:
-    """The async methods of `ShardedCache`."""
+    """A mixin that gives the Django cache backend `ShardedCache` its async methods, such as ``aget`` and ``aset``."""
 
     store: Any
     get_or_set: Any

@@ -43,17 +43,19 @@ DEFAULT = _base.DEFAULT_TIMEOUT
 NUMBERS = {"replicas": 3, "write": 2, "read": 2}
 """The numbers of a `ShardedStore` by default. With any of them in its options, a cache is such a store."""
 
-# Django creates a cache object for each thread, so all threads share these stores. They are by the settings of a cache,
-# and by the process if the values are in its memory.
+# Django creates a separate cache object for each thread, so the stores are kept here, where all threads share them. The
+# key is the cache's settings, plus the process id for an in-memory cache.
 _stores: dict[tuple[str, int], ShardedStore] = {}
 
 
 class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
     """A cache backend for Django that keeps values on several servers, in a `ShardedStore`.
 
-    ``LOCATION`` is a list of URLs of independent servers, or ``memory://`` for tests. ``OPTIONS`` are those of
-    `ShardedStore`. ``add``, ``incr`` and ``touch`` are atomic. By default they may not be so in the few seconds after a
-    server has failed or come back. They always are if ``OPTIONS`` has ``replicas``, ``write`` and ``read`` such that
+    ``LOCATION`` is a list of URLs of independent servers, or ``memory://`` for tests. ``OPTIONS``
+    are those of `ShardedStore`.
+
+    By default, ``add``, ``incr`` and ``touch`` are atomic, except possibly for a few seconds after a server has failed
+    or come back. To make them always atomic, set ``replicas``, ``write`` and ``read`` in ``OPTIONS`` so that
     ``read + write > replicas`` and ``2 * write > replicas``.
     """
 
@@ -64,7 +66,7 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         self._options: dict[str, Any] = {"fail_fast": True, **params.get("OPTIONS", {})}
         self._settings = repr((self._nodes, self._options))
         self.in_memory = memory.SCHEME in self._settings
-        _ = self.store  # raises for wrong settings
+        _ = self.store  # Create the store now, so that invalid cache settings raise an error at once.
 
     @property
     def store(self) -> ShardedStore:
@@ -83,19 +85,23 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
 
     @property
     def always_atomic(self) -> bool:
-        """Whether changes such as ``add`` are atomic even while a server fails or comes back."""
+        """Whether read-modify-write operations such as ``add`` stay atomic even while a
+        cache server fails or recovers.
+        """
         if not self._options.keys() & NUMBERS.keys():
             return len(self._nodes) == 1
         replicas, write, read = (self._options.get(*number) for number in NUMBERS.items())
         return bool(read + write > replicas and 2 * write > replicas)
 
     def get_backend_timeout(self, timeout: Any = DEFAULT) -> float | None:
-        """Return for how many seconds to keep a value. None means for ever, and 0 means not at all."""
+        """Convert a Django cache ``timeout`` to the number of seconds for which to keep a value. None means
+        forever, and 0 means not at all.
+        """
         if timeout == DEFAULT:
             timeout = self.default_timeout
         return None if timeout is None else max(0, timeout)
 
-    # -- single keys
+    # The following methods work on one cache key at a time.
 
     def get(self, key: str, default: Any = None, version: int | None = None) -> Any:
         data = self.store.get(self.make_and_validate_key(key, version=version))
@@ -137,7 +143,9 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         return count
 
     def incr_version(self, key: str, delta: int = 1, version: int | None = None) -> int:
-        """Move the value to another version of the key, and return that version. The value expires when it would."""
+        """Move a cached value to the key's version ``version + delta``, and return that
+        version. The expiry time is kept.
+        """
         old: int = self.version if version is None else version
         found = self.store.entry(self.make_and_validate_key(key, version=old))
         if found is None:
@@ -150,7 +158,7 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
     def _update(
         self, key: str, version: int | None, change: Callable[[bytes | None], bytes | None], ttl_s: Any
     ) -> bytes | None:
-        """Replace a stored value by the result of ``change``, in one atomic step, and return it."""
+        """Atomically replace the cached value of ``key`` with ``change(old_value)``, and return the new value."""
         return self.store.update(self.make_and_validate_key(key, version=version), change, ttl_s=ttl_s)
 
     def get_or_set(self, key: str, default: Any, timeout: Any = DEFAULT, version: int | None = None) -> Any:
@@ -168,8 +176,6 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         return pickle.loads(
             self.store.get_or_fill(key, lambda: _dumps(default()), ttl_s=ttl_s, lock=hf, wait_s=FILL_WAIT_S)
         )
-
-    # -- many keys
 
     def get_many(self, keys: Iterable[str], version: int | None = None) -> dict[str, Any]:
         asked = {self.make_and_validate_key(key, version=version): key for key in keys}
@@ -194,14 +200,16 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         self._store_if_available().clear()
 
     def _store_if_available(self) -> ShardedStore:
-        """Return the store for a walk through all keys, or raise `Unavailable` as quickly as `get` does.
+        """Return the underlying store after checking with one `get` that it is reachable. Raises
+        `Unavailable` if it is not.
 
-        In an outage, each such walk would wait for the servers anew.
+        Call this before scanning all keys. During an outage, `get` fails quickly, whereas every scan would
+        wait for the servers again.
         """
         self.store.get("holdfast:available")
         return self.store
 
-    # -- what django-redis has beyond Django's own caches
+    # The following methods are not part of Django's cache API. They match the extra methods of django-redis.
 
     def lock(
         self,
@@ -212,11 +220,12 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         blocking_timeout: float | None = None,
         **options: Unpack[LockOptions],
     ) -> Lock:
-        """Return a lock on the engine of the setting ``HOLDFAST``, which is held until a transaction around it ends.
+        """Return a distributed lock for ``key``, on the server configured in the Django setting ``HOLDFAST``. If it is
+        used inside a database transaction, it stays held until that transaction ends.
 
-        It is renewed while it is held, and ends after ``timeout`` seconds if that is given. ``blocking_timeout`` is how
-        long to wait for it. ``sleep`` has no effect, because waiters are told when the lock is free. ``options`` are
-        those of `holdfast.Client.lock`.
+        The lock is renewed automatically while it is held, for at most ``timeout`` seconds if that is given.
+        ``blocking_timeout`` is how long to wait for it. ``sleep`` has no effect, because waiters are notified when the
+        lock is free. ``options`` are those of `holdfast.Client.lock`.
         """
         given: LockOptions = {"max_hold_s": timeout, "timeout_s": blocking_timeout, **options}
         return lock_until_commit(f"cache:{self.make_key(key, version=version)}", **given)
@@ -227,18 +236,20 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         return None if left_ms is None else math.ceil(left_ms / 1000)
 
     def pttl(self, key: str, version: int | None = None) -> int | None:
-        """Return how many milliseconds the value lasts: None if it never expires, and 0 if there is none."""
+        """Return the number of milliseconds until ``key`` expires, None if it never expires,
+        or 0 if it does not exist.
+        """
         found = self.store.entry(self.make_and_validate_key(key, version=version))
         if found is None:
             return 0
         return None if found.expires_at is None else max(1, round((found.expires_at - wall()) * 1000))
 
     def expire(self, key: str, timeout: float | timedelta, version: int | None = None) -> bool:
-        """Let the value expire in ``timeout`` seconds, and return whether there is one."""
+        """Make ``key`` expire in ``timeout`` seconds. Return whether the key exists."""
         return self.touch(key, timeout.total_seconds() if isinstance(timeout, timedelta) else timeout, version)
 
     def persist(self, key: str, version: int | None = None) -> bool:
-        """Let the value never expire, and return whether there is one."""
+        """Remove the expiry time of ``key``, so that its value is kept for ever. Return whether the key has a value."""
         return self.touch(key, None, version)
 
     def keys(self, search: str = "*", version: int | None = None) -> list[str]:
@@ -250,13 +261,18 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         return sorted(set(self.iter_keys(search, version)))
 
     def iter_keys(self, search: str = "*", version: int | None = None, itersize: int | None = None) -> Iterator[str]:
-        """Return an iterator over the keys that `keys` returns, in no order, which reads them page by page.
+        """Return an iterator over the cache keys that match the glob pattern ``search``, like `keys`, but
+        reading them page by page.
 
-        ``itersize`` has no effect. A key may come twice if a server fails meanwhile.
+        The keys come in no particular order, and a key may come twice if a server fails meanwhile.
+        ``itersize`` has no effect.
         """
         head = self.make_key("", version=version)
         if self.make_key(search, version=version) != head + search:
-            raise Misuse("keys cannot be searched, since the KEY_FUNCTION of this cache does not put them at the end")
+            raise Misuse(
+                "keys cannot be searched, since the KEY_FUNCTION of this cache does not put the original key at "
+                "the end of the stored key"
+            )
         pattern = re.sub(r"\\(.)|\[\^", lambda found: glob.escape(found[1]) if found[1] else "[!", search)
         matches = re.compile(fnmatch.translate(pattern)).match
         begins = re.split(r"[*?[\\]", search, maxsplit=1)[0]
@@ -265,7 +281,10 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         return (name for name in names if matches(name))
 
     def delete_pattern(self, pattern: str, version: int | None = None, itersize: int | None = None) -> int:
-        """Delete the keys that match a pattern, and return their number. It takes as long as `keys`."""
+        """Delete the keys that match a pattern, and return how many were deleted.
+
+        Like the method `keys`, this scans all keys on the servers, so it takes longer the more keys there are.
+        """
         count = 0
         for batch in _batches(self.iter_keys(pattern, version)):
             self.delete_many(batch, version)
@@ -274,7 +293,9 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
 
 
 def _batches(keys: Iterable[str]) -> Iterator[list[str]]:
-    """Divide keys into lists that the store handles in one call, which takes a limited time."""
+    """Split ``keys`` into batches that are small enough for the store to handle each one within the
+    time limit of a single call.
+    """
     rest = iter(keys)
     while batch := list(itertools.islice(rest, MOST_AT_ONCE)):
         yield batch

@@ -14,13 +14,13 @@ _cache: Any = import_module("django.core.cache")
 
 
 def register() -> None:
-    """Register the checks with Django."""
+    """Register holdfast's system checks for lock and cache settings, which ``manage.py check --deploy`` runs."""
     _checks.register(check_locks, deploy=True)
     _checks.register(check_caches, _checks.Tags.caches, deploy=True)
 
 
 def check_locks(app_configs: object, **_: object) -> list[Any]:
-    """Warn if locks do not reach other machines."""
+    """Return a Django system check warning if the configured locks work only within one process or machine."""
     from . import hf
 
     scope = hf.capabilities.scope
@@ -38,7 +38,9 @@ def check_locks(app_configs: object, **_: object) -> list[Any]:
 
 
 def check_caches(app_configs: object, **_: object) -> list[Any]:
-    """Say where the changes of a cache are not atomic, such as ``add`` and ``incr``."""
+    """Return Django system check messages for the configured holdfast caches in which ``add`` and
+    ``incr`` are not always atomic.
+    """
     return [message for alias in _cache.caches for message in _check_cache(alias)]
 
 

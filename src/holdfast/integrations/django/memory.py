@@ -18,9 +18,10 @@ SHARED_MEMORY = Path("/dev/shm")
 
 
 def url_of(location: str) -> str:
-    """Return the URL of the file behind a ``memory://`` URL. Other URLs are returned unchanged.
+    """Translate a ``memory://`` cache location into the URL of the SQLite file that backs it. Other
+    URLs are returned unchanged.
 
-    The same URL names the same file in the whole process, and another one in a fork.
+    A location maps to the same file throughout one process, but to a different file in a forked child.
     """
     if not location.startswith(SCHEME):
         return location
@@ -29,7 +30,9 @@ def url_of(location: str) -> str:
 
 @functools.cache
 def _folder(pid: int) -> Path:
-    """Return a new folder that is deleted when the process ``pid``, which is this one, ends."""
+    """Create a temporary folder that is deleted when this process exits. ``pid`` is this process's id, so that a forked
+    child does not delete the folder.
+    """
     root = SHARED_MEMORY if os.access(SHARED_MEMORY, os.W_OK) else None
     folder = Path(tempfile.mkdtemp(prefix="holdfast-cache-", dir=root))
 
@@ -40,5 +43,5 @@ def _folder(pid: int) -> Path:
     atexit.register(delete)
     process, util = sys.modules.get("multiprocessing.process"), sys.modules.get("multiprocessing.util")
     if process is not None and util is not None and process.parent_process() is not None:
-        util.Finalize(None, delete, exitpriority=-1)  # such a process runs no atexit handlers
+        util.Finalize(None, delete, exitpriority=-1)  # multiprocessing children run no atexit handlers
     return folder

@@ -41,14 +41,14 @@ def lock_until_commit(name: str, **options: Unpack[LockOptions]) -> Lock: ...
 
 
 def lock_until_commit(name: str, **options: Unpack[LockOptions]) -> Lock:
-    """Return a lock that is held until the transaction around it is committed or rolled back.
+    """Return a lock that stays held until the enclosing Django database transaction is committed or rolled back.
 
-    Use it by ``with`` or as a decorator of a view, a task or any other function. Outside of a transaction it is
-    released at the end of the block, like every lock. ``options`` are those of `holdfast.Client.lock`. The same thread
-    can acquire the lock again, because it may still hold the lock for the same transaction.
+    Use it in a ``with`` statement, or as a decorator of a view, a task or any other function. Outside a transaction it
+    is released at the end of the block, like any other lock. ``options`` are those of `holdfast.Client.lock`. The lock
+    is reentrant by default, because a thread may still hold it from an earlier block in the same transaction.
 
-    If the lease is lost before the end of the block, `LeaseLost` is raised there, and Django rolls the transaction
-    back.
+    If the lease is lost before the end of the block, `LeaseLost` is raised there, and Django
+    rolls the transaction back.
     """
     from . import hf
 
@@ -56,7 +56,9 @@ def lock_until_commit(name: str, **options: Unpack[LockOptions]) -> Lock:
 
 
 class LockUntilCommit(Lock):
-    """A lock whose ``with`` block keeps it until the transaction around the block has ended."""
+    """A lock that is not released at the end of its ``with`` block, but only when the enclosing Django
+    database transaction has ended.
+    """
 
     __slots__ = ()
 
@@ -71,13 +73,16 @@ class LockUntilCommit(Lock):
         return lease
 
     def _watch_transactions(self, block: Lock | None) -> None:
-        """Ask Django to report the end of the transactions around a ``with`` block that begins now."""
+        """Register ``on_commit`` callbacks with Django, to find out when the database transactions that enclose this
+        lock's ``with`` block end. Called when the block is entered.
+        """
         connections = _in_transaction() if block is not None else []
         hold = _Hold(self, len(connections))
         for connection in connections:
             end = _TransactionEnd(hold)
             connection.on_commit(end)
-            # In a `TestCase`, Django counts the functions for `on_commit`, and calls none of them.
+            # Register no extra `on_commit` callback inside a Django `TestCase`, which counts these
+            # callbacks but never calls them.
             if not any(map(_is_of_test_case, connection.atomic_blocks)):
                 _Commit.of(connection).ends.add(end)
 
@@ -94,11 +99,17 @@ class LockUntilCommit(Lock):
         super().__exit__(kind, error, trace)
 
     def release_late(self) -> None:
-        """Release the lock after the end of its block. Log a warning if it was lost before."""
+        """Release the lock now that the database transaction around its ``with`` block has ended. Log a warning if
+        the lock was lost earlier.
+        """
         try:
             super().__exit__(None, None, None)
         except HoldfastError as error:
-            log.warning("%s was not held until the end of a transaction: %s", self._spec.turnstile.address, error)
+            log.warning(
+                "the lock %s was not held until the end of a transaction that it should protect: %s",
+                self._spec.turnstile.address,
+                error,
+            )
 
 
 def _in_transaction() -> list[Any]:
@@ -118,7 +129,10 @@ def _is_of_test_case(atomic_block: object) -> bool:
 
 
 class _Hold:
-    """One acquisition of a lock in the transactions of ``count`` connections. ``lock`` is None if it was released."""
+    """One acquisition of a lock that stays held until the transactions on ``count`` database connections have ended.
+
+    ``lock`` is None once the lock has been released.
+    """
 
     def __init__(self, lock: LockUntilCommit, count: int) -> None:
         self.lock: LockUntilCommit | None = lock
@@ -126,7 +140,9 @@ class _Hold:
         self._count = count
 
     def end(self) -> None:
-        """Release the lock if this is the end of the last transaction."""
+        """Record that one of the transactions that keep this lock has ended. Release the lock if it was the last one
+        and the lock's ``with`` block is over.
+        """
         self._count -= 1
         if not self._count and not self.in_block and self.lock is not None:
             self.lock.release_late()
@@ -151,10 +167,10 @@ class _TransactionEnd:
 
 
 class _Commit:
-    """The first function for ``on_commit`` of a transaction, which releases its locks.
+    """A Django ``on_commit`` callback that releases the locks of a transaction.
 
-    So the other functions find the locks released. And if one of them raises an error, after which Django calls no
-    further ones, no lock stays held.
+    It runs before all other callbacks, so they find the locks already released. This also ensures that no lock stays
+    held if one of them raises an error, which makes Django skip the rest.
     """
 
     def __init__(self) -> None:
@@ -162,11 +178,14 @@ class _Commit:
 
     @classmethod
     def of(cls, connection: Any) -> _Commit:
-        """Return this function of the connection's transaction, and register it at the first call."""
+        """Return the ``on_commit`` callback that releases the locks of the current transaction on ``connection``.
+        Create and register it if there is none yet.
+        """
         first = connection.run_on_commit[0][1]
         if not isinstance(first, cls):
             first = cls()
-            connection.run_on_commit.insert(0, (set(), first, False))  # It belongs to no savepoint.
+            # The empty set ties the callback to no savepoint, so rolling back a savepoint does not discard it.
+            connection.run_on_commit.insert(0, (set(), first, False))
         return first
 
     def __call__(self) -> None:
@@ -175,7 +194,10 @@ class _Commit:
 
 
 def _hold_of(lock: Lock) -> _Hold | None:
-    """Return the innermost acquisition of a lock whose block and transaction have not ended, or None."""
+    """Return the record that keeps ``lock`` held until an open Django transaction ends, or None if there is none.
+
+    Only acquisitions whose ``with`` block is still running count. If there are several, the innermost one is used.
+    """
     for connection in _in_transaction():
         for _, function, *_ in reversed(connection.run_on_commit):
             hold = function.hold if isinstance(function, _TransactionEnd) else None

@@ -19,7 +19,10 @@ CHECKED = "holdfast_checked"
 
 
 def _refuse(what: str, mapper: Mapper[Any]) -> None:
-    """Raise `Misuse` if the mapper's class is `Fenced`, or a subclass, whose rows are in the same table."""
+    """Raise `Misuse` if the class that ``mapper`` maps, or any of its mapped subclasses, uses the `Fenced` mixin.
+
+    ``what`` names the operation that would change its rows without checking their fencing tokens.
+    """
     if any(issubclass(one.class_, Fenced) for one in mapper.self_and_descendants):
         name = mapper.class_.__name__
         raise Misuse(
@@ -31,7 +34,10 @@ def _refuse(what: str, mapper: Mapper[Any]) -> None:
 
 @event.listens_for(Session, "do_orm_execute")
 def _refuse_statements(state: ORMExecuteState) -> None:
-    """Refuse a statement that changes `Fenced` rows, also by a part of it: a CTE, or one in ``from_statement``."""
+    """Raise `Misuse` if an ORM statement would change rows of a `Fenced` model without checking their fencing token.
+
+    Nested statements, such as a CTE or one passed to ``from_statement``, are checked too.
+    """
     if state.execution_options.get(CHECKED):
         return
     for part in visitors.iterate(cast(Any, state.statement)):
@@ -44,7 +50,9 @@ def _refuse_statements(state: ORMExecuteState) -> None:
 
 
 def _changed_by(statement: Any) -> Iterator[Mapper[Any]]:
-    """Yield the mappers of the classes that a statement writes. On MySQL, an UPDATE can set columns of several."""
+    """Yield the SQLAlchemy mapper of each ORM class whose rows ``statement`` changes. There may be several, because on
+    MySQL one UPDATE can change several tables.
+    """
     # SQLAlchemy has no public way to ask for the columns that a statement sets.
     for target in (statement.table, *(getattr(statement, "_values", None) or ())):
         entity = getattr(target, "_annotations", {}).get("parententity")
@@ -63,9 +71,11 @@ def _replaces_rows(statement: Any) -> bool:
 
 
 def _guard(name: str, changed: Callable[[Any], Iterable[Mapper[Any]]]) -> None:
-    """Make a bulk method of `Session` raise `Misuse` if it would change `Fenced` rows.
+    """Patch the bulk method ``name`` of SQLAlchemy's `Session`, so that it raises `Misuse` instead of changing rows
+    that are protected by fencing tokens (`Fenced`).
 
-    SQLAlchemy has no event for these methods. ``changed`` returns the mappers whose rows the method changes.
+    A patch is needed because SQLAlchemy has no event hook for these methods. ``changed`` takes the method's first
+    argument, and returns the mappers whose rows the call would change.
     """
     method: Callable[..., Any] = getattr(Session, name)
 

@@ -30,7 +30,8 @@ class Fenced:
         fence: Mapped[int]
 
     def __init_subclass__(cls, **options: Any) -> None:
-        # The column is not an attribute of this class, because dataclasses and SQLModel accept no such mixin.
+        # The `fence` column is added to each subclass instead of being declared on the mixin, because dataclasses and
+        # SQLModel do not accept a mixin that declares columns.
         if not hasattr(cls, "fence"):
             _add_column(cls)
         super().__init_subclass__(**options)
@@ -42,7 +43,8 @@ def _add_column(cls: type[Fenced]) -> None:
         column: Any = mapped_column(BigInteger, default=0, server_default="0", nullable=False, use_existing_column=True)
         cls.fence = column
         return
-    # SQLModel makes columns from the annotated fields of a class. Its own __setattr__ expects a finished class.
+    # SQLModel makes columns from the annotated fields of a class, so add an annotated field. Use `type.__setattr__`,
+    # because SQLModel's own `__setattr__` fails on a class that is still being built.
     field = sqlmodel.Field(default=0, sa_type=BigInteger, sa_column_kwargs={"server_default": "0"})
     type.__setattr__(cls, "__annotations__", {**inspect.get_annotations(cls), "fence": int})
     type.__setattr__(cls, "fence", field)
@@ -51,16 +53,19 @@ def _add_column(cls: type[Fenced]) -> None:
 @event.listens_for(Fenced, "before_update", propagate=True)
 def _check_update(mapper: Mapper[Any], connection: Connection, row: Fenced) -> None:
     session = object_session(row)
-    # SQLAlchemy also calls this for objects that turn out to have no changes.
+    # SQLAlchemy also calls this update hook for objects whose columns turn out to be unchanged. Those need no
+    # check of the fencing token.
     if session is not None and session.is_modified(row, include_collections=False):
         _check_object(mapper, connection, row)
 
 
 @event.listens_for(Fenced, "before_insert", propagate=True)
 def _check_replacement(mapper: Mapper[Any], connection: Connection, row: Fenced) -> None:
-    """Check a new object that has the key of one that the same flush deletes.
+    """Check the fencing token when the new object ``row`` replaces one with the same primary key that is
+    deleted in the same flush.
 
-    SQLAlchemy writes both by one UPDATE, and calls neither ``before_update`` nor ``before_delete``.
+    SQLAlchemy merges the deletion and the insertion into one UPDATE, and calls neither
+    ``before_update`` nor ``before_delete``.
     """
     session, key = object_session(row), mapper.identity_key_from_instance(row)
     old = None if session is None else session.identity_map.get(key)
@@ -78,8 +83,8 @@ def _check_object(mapper: Mapper[Any], connection: Connection, row: Fenced) -> N
     key = state.identity or ()
     if "fence" in state.unloaded - state.expired_attributes:
         raise Misuse(
-            f"{mapper.class_.__name__} {key} was read without its column fence: set fence to the token of your lease, "
-            "or load it, too"
+            f"the row {mapper.class_.__name__} {key} was read without its column fence, so its fencing token "
+            "cannot be checked: load that column too, or set it to the token of your lease"
         )
     _check_row(mapper, connection, key, row.fence)
 
@@ -93,13 +98,17 @@ def _check_row(mapper: Mapper[Any], connection: Connection, key: tuple[Any, ...]
     table = fence.table
     assert isinstance(table, Table)
     where = [column == value for column, value in zip(_key_columns(mapper, table), key, strict=True)]
-    # Otherwise a column with `onupdate`, such as a counter of changes, would change twice in one flush.
+    # Set each column that has `onupdate`, such as a counter of changes, to its own value. Otherwise this extra UPDATE
+    # would make it change twice in one flush.
     unchanged = {column: column for column in table.c if column.onupdate is not None}
     if connection.execute(update(table).where(*where, fence <= token).values({**unchanged, fence: token})).rowcount:
         return
     newest = connection.execute(latest(select(fence).where(*where))).scalar()
-    if newest is not None:  # otherwise the row is gone, which SQLAlchemy reports
-        raise StaleToken(f"token {token} is older than {newest}, under which {name} was written")
+    if newest is not None:  # None means that the row was deleted, which SQLAlchemy reports itself
+        raise StaleToken(
+            f"fencing token {token} is older than {newest}, under which {name} was written: a later holder of the "
+            "lock has changed this row"
+        )
 
 
 def latest(query: Select[Any]) -> Select[Any]:
@@ -109,9 +118,10 @@ def latest(query: Select[Any]) -> Select[Any]:
 
 @event.listens_for(Session, "before_flush")
 def _include_children(session: Session, *_: object) -> None:
-    """Let the flush check children whose foreign keys a relationship of their parents sets in a second UPDATE.
+    """Before a flush, mark certain child objects as modified, so that their fencing tokens are checked too.
 
-    SQLAlchemy calls no ``before_update`` for such children, unless they have changes of their own.
+    These are children whose foreign key is set in a second UPDATE, through a relationship of their parent. SQLAlchemy
+    does not call ``before_update`` for them unless they have changes of their own.
     """
     for parent in (*session.dirty, *session.deleted):
         state = cast("InstanceState[Any]", sqlalchemy.inspect(parent))
@@ -124,7 +134,9 @@ def _include_children(session: Session, *_: object) -> None:
 
 @functools.lru_cache(maxsize=1024)
 def _set_later(mapper: Mapper[Any]) -> list[str]:
-    """Return the names of the mapper's relationships that set foreign keys of `Fenced` children by ``post_update``."""
+    """Return the names of the mapper's one-to-many relationships to `Fenced` classes that use ``post_update``.
+    SQLAlchemy sets their foreign keys later, in a separate UPDATE.
+    """
     return [
         one.key
         for one in mapper.relationships
@@ -135,6 +147,8 @@ def _set_later(mapper: Mapper[Any]) -> list[str]:
 
 
 def _key_columns(mapper: Mapper[Any], table: Table) -> list[ColumnElement[Any]]:
-    """Return the columns of ``table`` that have the primary key. In joined inheritance each table has its own."""
+    """Return the primary key columns of ``table``, one of the tables of ``mapper``. With joined-table
+    inheritance, each table has its own.
+    """
     properties = [mapper.get_property_by_column(column) for column in mapper.primary_key]
     return [next(column for column in one.columns if column.table is table) for one in properties]

@@ -34,9 +34,11 @@ def execute_fenced(
 def execute_fenced(connection: Any, statement: Update | Delete, token: int | HasToken) -> Any:
     """Execute an UPDATE or DELETE, and raise `StaleToken` if one of its rows was written under a newer lease.
 
-    ``connection`` can also be a session. Await the result if it is one of SQLAlchemy's asyncio extension. ``token`` is
-    your lease or its token. After `StaleToken`, roll the transaction back. The table needs a column ``fence``; without
-    one, `Misuse` is raised.
+    ``connection`` is a SQLAlchemy connection or session. If it comes from SQLAlchemy's asyncio extension, await the
+    result. ``token`` is your lease or its fencing token.
+
+    After `StaleToken`, roll the transaction back. The table needs a column ``fence`` for the tokens;
+    without one, `Misuse` is raised.
     """
     fence = _fence_of(statement)
     number = token_of(token)
@@ -48,7 +50,10 @@ def execute_fenced(connection: Any, statement: Update | Delete, token: int | Has
 
 
 def _fence_of(statement: Update | Delete) -> ColumnElement[int]:
-    """Return the column ``fence`` of the statement's table. Raises `Misuse` if there is none."""
+    """Return the ``fence`` column of the table that an UPDATE or DELETE statement changes.
+
+    That column holds each row's fencing token. Raises `Misuse` if the table does not have it.
+    """
     if not isinstance(statement, (Update, Delete)):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"execute_fenced() takes an UPDATE or DELETE statement, not {type(statement).__name__}")
     table: Any = statement.table
@@ -57,9 +62,13 @@ def _fence_of(statement: Update | Delete) -> ColumnElement[int]:
     entity = statement.entity_description.get("entity")
     if isinstance(entity, type) and issubclass(entity, Fenced):
         raise Misuse(
-            f"the fence of {entity.__name__} is in the table of its base class: change the objects in a session instead"
+            f"this statement cannot check fencing tokens, because the 'fence' column of {entity.__name__} is "
+            "in the table of its base class: change the objects in a session instead"
         )
-    raise Misuse(f"{table} has no column fence: Column('fence', BigInteger, nullable=False, server_default='0')")
+    raise Misuse(
+        f"{table} has no column fence for fencing tokens: add Column('fence', BigInteger, nullable=False, "
+        "server_default='0')"
+    )
 
 
 def _execute(
@@ -69,13 +78,18 @@ def _execute(
     if statement.whereclause is not None:
         newer = newer.where(statement.whereclause)
     if isinstance(statement, Update):
-        # The statement may set the fence itself, by the column's name or by the column.
+        # Write the fencing token to the `fence` column. The caller's statement may already set that column, by name or
+        # by column object, so override both forms.
         statement = statement.values(fence=number).values({fence: number})
     done = connection.execute(statement.where(fence <= number).execution_options(**{CHECKED: True}))
     options: dict[str, Any] = {}
     if isinstance(connection, Session) and (entity := statement.entity_description.get("entity")) is not None:
-        options["bind_arguments"] = {"mapper": inspect(entity).mapper}  # A session may have a database for each class.
+        # Name the mapped class, because a SQLAlchemy session may use a different database for each class.
+        options["bind_arguments"] = {"mapper": inspect(entity).mapper}
     found = connection.execute(latest(newer), **options).scalar()
     if found is not None:
-        raise StaleToken(f"token {number} is older than {found}, under which a row of {statement.table} was written")
+        raise StaleToken(
+            f"fencing token {number} is older than {found}, the token with which a row of {statement.table} was "
+            "last written"
+        )
     return cast("CursorResult[Any]", done)

@@ -42,7 +42,7 @@ Others get a circle. Lines differ in shape as well as colour.
 class Measure:
     """A measured value, such as the longest wait, which has a panel of its own in a chart."""
 
-    # A `linear` axis goes from 0 to 1. Other axes are logarithmic.
+    # If `linear` is true, the panel's axis is linear and goes from 0 to 1. Otherwise it is logarithmic.
 
     title: str
     better: str
@@ -117,7 +117,8 @@ class _Panel:
             canvas.text(self.x(waiters), self.bottom + 17, str(waiters), "small soft", "middle")
         canvas.text((self.left + self.right) / 2, self.bottom + 32, "waiters", "small soft", "middle")
         for strategy in sorted(strategies, key="Queue".__ne__):
-            # The line of Queue is the thickest, so draw it first: later lines cover earlier ones.
+            # The strategy "Queue" has the thickest line, so it is sorted first. Drawn later, it
+            # would cover the other lines.
             rows = sorted((row for row in self.rows if row.strategy == strategy), key=lambda row: row.waiters)
             points = [(self.x(row.waiters), self.y(measure.value(row))) for row in rows]
             _path(canvas, points, strategy)

@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 class Contender(Protocol):
-    """A lock that a benchmark measures, as used by one process."""
+    """The interface that a lock must implement to be benchmarked. Each benchmark process has its own instance."""
 
     @property
     def calls(self) -> int:
@@ -38,7 +38,7 @@ It is pickled for other processes, so it must be a module's function or class, o
 
 
 class Counted:
-    """A wrapper of a lock server's client that counts the requests sent to the server."""
+    """A wrapper for an engine (a lock backend) that counts the requests sent to it, for benchmarks."""
 
     def __init__(self, engine: Engine) -> None:
         self.engine = engine

@@ -58,7 +58,7 @@ class Contest:
 
 @dataclass(frozen=True, slots=True)
 class Idle:
-    """The CPU time and the number of requests that waiting for a lock costs."""
+    """The measured cost of waiting for a lock: CPU usage, and requests per second."""
 
     cpu_share: float
     """CPU time as a share of one core: 2.0 means two cores."""

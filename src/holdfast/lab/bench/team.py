@@ -36,7 +36,8 @@ class Team:
     def __enter__(self) -> Self:
         try:
             with interrupts_held_back():
-                # The workers keep these signals blocked, because this process ends them.
+                # The workers start with SIGINT, SIGTERM and SIGHUP blocked and keep them blocked, because this
+                # process ends the workers itself.
                 for number in range(self._size):
                     self._start(number)
             _answers(self._pipes)
@@ -110,7 +111,9 @@ class ContenderCrew:
         )
 
     def idle(self, seconds: float) -> Idle:
-        """Measure what it costs the other workers to wait while one worker holds the lock."""
+        """Hold the lock, and measure for ``seconds`` how much CPU time and how many
+        requests the waiting workers use.
+        """
         waiters = self._pipes[1:]
         lock = self._make()
         try:

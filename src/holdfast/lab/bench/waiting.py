@@ -27,7 +27,7 @@ IDLE_S = 1.0
 class WaitingRow:
     """The measured costs of one strategy for waiting for a lock."""
 
-    # One process held the lock, while `waiters` other processes waited for it.
+    # During the measurement, one process held the lock while `waiters` other processes waited for it.
 
     strategy: str
     waiters: int
@@ -53,10 +53,14 @@ def measure(
     rounds: int = 1,
     done: Callable[[WaitingRow], object] = lambda row: None,
 ) -> list[WaitingRow]:
-    """Measure several ways of waiting for a lock, each with several numbers of waiting processes."""
-    # Each measurement is made `rounds` times. The result is the one with the median number of times that the lock
-    # passed to another process. The strategies take turns, so that other load on the machine affects all of them.
-    # `done` is called with each result.
+    """Benchmark each of the ``strategies`` for waiting for a lock with each number of waiting processes in ``waiters``,
+    and return a row of results for each combination.
+
+    Each measurement runs for ``seconds``, and each process holds the lock for ``inside_s`` seconds at a time.
+    """
+    # Each measurement is repeated `rounds` times, and the run with the median number of lock hand-overs is
+    # returned. The strategies are interleaved, so that other load on the machine affects them all alike. `done` is
+    # called with the result of each run.
     namespace = f"holdfast-lab-{os.getpid()}"
     names = map("waiting-{}".format, itertools.count())
     rows: list[WaitingRow] = []
@@ -73,12 +77,16 @@ def measure(
 
 
 def median(rounds: Sequence[WaitingRow]) -> WaitingRow:
-    """Return the result with the median number of times per second that the lock passed to another process."""
+    """Return the median of several benchmark runs, ranked by lock handovers per second."""
     return sorted(rounds, key=lambda row: row.handovers_per_s)[len(rounds) // 2]
 
 
 def row(crew: ContenderCrew, strategy: str, waiters: int, seconds: float, inside_s: float) -> WaitingRow:
-    """Measure one way of waiting for a lock, with a given number of waiting processes."""
+    """Benchmark one ``strategy`` for waiting for a lock, with ``waiters`` waiting processes from ``crew``, and
+    return the row of results.
+
+    The processes compete for ``seconds``, and each holds the lock for ``inside_s`` seconds at a time.
+    """
     crew.contest(WARM_S, inside_s)
     contest = crew.contest(seconds, inside_s)
     idle = crew.idle(min(IDLE_S, seconds))

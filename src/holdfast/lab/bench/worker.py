@@ -66,7 +66,9 @@ def work(number: int, pipe: Connection, shared: Any, parent: int) -> None:
 
 
 def _serve(number: int, lock: Contender, pipe: Connection, shared: Any, parent: int) -> None:
-    """Execute the commands of a benchmark on a lock until the command ``finish`` arrives."""
+    """Run the main loop of a benchmark's worker process: receive commands from ``pipe`` and execute them on ``lock``,
+    until the command ``finish`` arrives.
+    """
     while True:
         command, *given = pipe.recv()
         if command == "contest":
@@ -80,8 +82,12 @@ def _serve(number: int, lock: Contender, pipe: Connection, shared: Any, parent: 
 
 
 def _contest(number: int, lock: Contender, inside_s: float, shared: Any, parent: int) -> tuple[list[float], float, int]:
-    """Acquire the lock again and again until the benchmark's time is up."""
-    # Return how long each acquisition waited, the CPU time used, and the number of requests sent.
+    """Compete for ``lock`` in a loop, holding it for ``inside_s`` seconds each time, until the benchmark ends.
+
+    ``number`` identifies this worker process, ``shared`` is the workers' shared memory, and ``parent`` is the
+    pid of the benchmark process.
+    """
+    # The result is a tuple: the waiting time of each acquisition, the CPU time used, and the number of requests sent.
     cpu_s, calls = time.process_time(), lock.calls
     waits: list[float] = []
     counting = True
@@ -94,13 +100,16 @@ def _contest(number: int, lock: Contender, inside_s: float, shared: Any, parent:
                 shared[LAST] = number
             if inside_s:
                 time.sleep(inside_s)
-            # Processes that still wait at the end get the lock, too, so that the longest waits are counted.
+            # Check for the end of the benchmark only after getting the lock. That way, the waits still under way at the
+            # end, which may be the longest, are counted too.
             counting = not shared[STOP] and os.getppid() == parent
     return waits, time.process_time() - cpu_s, lock.calls - calls
 
 
 def _wait(lock: Contender, pipe: Connection, settle_s: float, measure_s: float) -> None:
-    """Measure the cost of waiting for a lock, and send the result through the pipe."""
+    """Measure how much CPU time and how many server requests this process uses while it waits for ``lock``. Send these
+    figures and the elapsed time through ``pipe``.
+    """
     # Another process holds the lock. The measurement begins after `settle_s` seconds, and takes `measure_s` seconds.
     failed: list[Exception] = []
 

@@ -32,17 +32,19 @@ CHECKERS: dict[str, Checker] = {
 
 
 def check(events: Iterable[Event], names: Iterable[str] = tuple(CHECKERS)) -> list[Verdict]:
-    """Check recorded events of locks for broken guarantees, and return the results."""
+    """Run the checkers called ``names`` on the events recorded during a lock test. Return each checker's verdict on
+    whether a guarantee was violated.
+    """
     sorted_ = history.by_time(events)
     return [CHECKERS[name](sorted_) for name in names]
 
 
 def check_file(*paths: str | os.PathLike[str]) -> tuple[History, list[Verdict]]:
-    """Check whether the locks in a recorded test kept their guarantees.
+    """Check whether the locks kept their guarantees during a recorded fault-injection test.
 
-    The arguments are files with recorded events, or folders of such files. Returns the events and the results. Effects
-    of a fault that was injected on purpose, such as the loss of an evicted lock, are no violations. Raises
-    `history.CorruptHistory` and `OSError`.
+    The arguments are files of recorded events, or folders of such files. Returns the recorded history and the verdicts
+    of the checks. The intended effects of an injected fault, such as the loss of an evicted lock, do not count as
+    violations. Raises `history.CorruptHistory` and `OSError`.
     """
     from ..storm.excuses import excused
 

@@ -35,7 +35,9 @@ def main(paths: Sequence[str]) -> int:
 
 
 def describe(verdict: Verdict, origin: float) -> list[str]:
-    """Return the result of a check as lines of text."""
+    """Format the verdict of one check of a recorded test as lines of text. Event times are
+    shown relative to ``origin``.
+    """
     lines = [str(verdict) if verdict.checked or not verdict.ok else f"{verdict.name}: nothing to check"]
     for violation in verdict.violations[:SHOWN]:
         lines.append(f"  {violation.text}")

@@ -21,7 +21,9 @@ from .verdict import Verdict
 
 @dataclass(slots=True)
 class _Waiter:
-    """A client's request in the queue of a lock, and the later requests that were granted before it."""
+    """The fairness checker's record of a waiting lock request. It lists any later requests
+    that were granted ahead of it.
+    """
 
     queued: Event
     weight: int
@@ -31,12 +33,15 @@ class _Waiter:
 
 
 class _Queues:
-    """Tracks in which order locks were requested, and which requests still wait."""
+    """The fairness checker's model of the locks' queues: the order in which requests were made,
+    and which of them still wait.
+    """
 
     def __init__(self) -> None:
         self.asked = 0
         self.asks: dict[Name, Event] = {}
-        self.number: dict[Name, int] = {}  # maps the id of a request to its position among all requests
+        # Maps the id of each lock request to its position in the order in which all requests were made.
+        self.number: dict[Name, int] = {}
         self.waiting: dict[Name, dict[Name, _Waiter]] = {}
 
     def ask(self, ask: Event) -> None:
@@ -52,13 +57,20 @@ class _Queues:
             line.setdefault(queued["id"], _Waiter(queued, 1 if weight is None else weight, self.asked))
 
     def forget(self, of: Event) -> _Waiter | None:
-        """Forget a request for a lock that was granted or given up."""
+        """Stop tracking a lock request, because it was granted or abandoned. ``of`` is a
+        recorded event of that request.
+
+        Return the request's entry in the modelled queue, or None if it was not queued.
+        """
         self.asks.pop(of["id"], None)
         return self.waiting.get(of["key"], {}).pop(of["id"], None)
 
     def note_overtaking(self, began: Holding, holding: list[Holding], most: int) -> None:
-        """Mark the requests for a lock that a later request has overtaken."""
-        # `holding` has the lock's present holders, and `most` is the capacity of the lock.
+        """Record which waiting lock requests were overtaken by the new acquisition ``began``. A request is overtaken if
+        it is now blocked by requests that were made after it.
+        """
+        # `began` is the acquisition that has just happened, `holding` lists the lock's current holders, and
+        # `most` is the lock's capacity.
         number = self.number.get(began.id, 0)
         for waiter in self.waiting.get(began.key, {}).values():
             if waiter.overtaken_by or number <= waiter.place:
@@ -69,7 +81,9 @@ class _Queues:
 
 
 def check(events: Iterable[Event]) -> Verdict:
-    """Check that the requests for a lock were granted in order."""
+    """Check a test's recorded ``events`` for fairness: each lock must be granted in the order
+    in which it was requested.
+    """
     verdict = Verdict("fairness")
     holders, queues, fits = Holders(), _Queues(), capacities({})
     places_lost = 0

@@ -12,7 +12,9 @@ Name = str | int
 
 
 def capacities(start: Event) -> Mapping[Name, int] | int:
-    """Return how many processes may hold each lock at the same time."""
+    """Return how many processes may hold each lock at the same time, as recorded in ``start``, the
+    event that describes a test.
+    """
     # The result is one number for all locks, or a mapping from the locks' names to numbers.
     return start.get("capacity") or 1
 
@@ -40,7 +42,8 @@ class Holding:
 class Holders:
     """Tracks which process holds which lock while recorded events are read."""
 
-    # A process holds a lock from the event `own` until `lost` or `left`, or until it is killed.
+    # A process counts as holding a lock from its recorded `own` event until its `lost` or `left`
+    # event, or until it is killed.
 
     def __init__(self) -> None:
         self.by_key: dict[Name, dict[Name, Holding]] = {}
@@ -52,8 +55,9 @@ class Holders:
         self._dying_until: dict[str, float] = {}
 
     def follow(self, event: Event) -> tuple[Holding | None, list[Holding]]:
-        """Process the next recorded event, and return which locks are held or free from then on."""
-        # The result is the `Holding` that begins, or None, and a list of those that end.
+        """Update which process holds which lock, according to the next event in a test's recorded history."""
+        # The result is a pair: the `Holding` (one period of holding a lock) that this event begins, or None, and a
+        # list of those that it ends.
         what = event["what"]
         if what == "own":
             return self._begin(event), []
@@ -95,7 +99,7 @@ class Holders:
         return holding
 
     def at(self, key: Name) -> list[Holding]:
-        """Return which processes hold a lock, after the events read so far."""
+        """Return the holders of the lock ``key`` at the point of the recorded history that has been read so far."""
         return list(self.by_key.get(key, {}).values())
 
     def all(self) -> list[Holding]:

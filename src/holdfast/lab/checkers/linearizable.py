@@ -67,7 +67,9 @@ def check(events: Iterable[Event], most_steps: int = MOST_STEPS) -> Verdict:
 
 
 def by_key(events: Iterable[Event]) -> dict[Name, list[HistoryOperation]]:
-    """Group the recorded operations by the value that they access."""
+    """Pair the calls and replies in a test's recorded ``events`` into operations, and group these
+    by the key that they access.
+    """
     # Failed operations and reads without an answer are left out, since they say nothing about the value.
     keys: dict[Name, list[HistoryOperation]] = {}
     open_: dict[Name, HistoryOperation] = {}
@@ -109,7 +111,9 @@ def _answer(operation: HistoryOperation) -> str:
 
 
 def _proof(stuck: Stuck) -> list[Event]:
-    """Return the recorded calls and answers that show why an answer is impossible."""
+    """Return the evidence for a linearizability violation: the recorded call and reply events of the
+    operations involved, sorted by time.
+    """
     some = {
         id(event): event
         for one in (*stuck.before, *stuck.open, stuck.operation)

@@ -38,9 +38,12 @@ class HistoryOperation:
 
 
 class ModelFence(NamedTuple):
-    """The permission of a lock's holder to write to a stored value."""
+    """The identity of the lock holder that may write a stored value, as the linearizability checker models it. It
+    includes the holder's fencing token and the id of its lock request.
+    """
 
-    # `opening` counts how often this holder has asked for the permission. A later permission ends the earlier ones.
+    # A lock holder must open a stored value before writing it. `opening` counts how often this holder has done so, and
+    # only writes with the latest count are accepted.
 
     token: int
     claim: str
@@ -52,18 +55,20 @@ State = tuple[Any, ...]
 
 
 class Model(Protocol):
-    """The expected behaviour of one kind of stored value, with which recorded answers are checked."""
+    """A sequential specification of one kind of stored value, such as a register. The linearizability checker tests
+    recorded results against it.
+    """
 
-    # `ops` has the names of the supported operations.
+    # `ops` has the names of the operations that this model can check.
 
     ops: frozenset[str]
 
     def initial(self) -> State:
-        """Return the state of the value before the first operation."""
+        """Return the model's state for a stored value on which no operation has been performed yet."""
         ...
 
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
-        """Prepare for checks of these operations. Call this method before all others."""
+        """Show the model all recorded operations that it will be asked to check. Call this before any other method."""
         ...
 
     def silent(self, operation: HistoryOperation) -> bool:
@@ -71,25 +76,30 @@ class Model(Protocol):
         ...
 
     def step(self, state: State, operation: HistoryOperation) -> State | None:
-        """Return the state of the value after an operation, or None if the recorded answer is impossible."""
-        # An operation is impossible if its recorded answer contradicts `state`.
+        """Apply a recorded operation to the model's ``state``, and return the new state. Return None if the operation
+        could not have returned its recorded result in that state.
+        """
+        # `state` is the modelled value before the operation.
         ...
 
     def over(self, state: State, operation: HistoryOperation) -> bool:
-        """Return whether an operation can no longer take effect, whatever happens after this state."""
-        # False is always a safe answer. True makes the search faster.
+        """Return whether ``operation`` can never take effect any more, in ``state`` or in any later state, so that the
+        linearizability search can ignore it.
+        """
+        # Returning False is always correct. Returning True lets the linearizability check discard the
+        # operation, which makes it faster.
         ...
 
     def describe(self, state: State) -> str:
-        """Return a text that describes a state of the value."""
+        """Return a human-readable description of a ``state`` of this model, such as the value that a register holds."""
         ...
 
 
 class RegisterModel:
     """The expected behaviour of a simple value that clients write, read, increment, or compare and set."""
 
-    # `cas` writes a value if the old one equals `expects`, and answers whether it has written. `incr` answers the new
-    # value. A refused operation changes nothing.
+    # The operation `cas` (compare-and-set) writes only if the current value equals `expects`, and returns whether it
+    # wrote. `incr` returns the new value. An operation that was refused leaves the value unchanged.
 
     ops = frozenset({"write", "read", "cas", "incr"})
 
@@ -131,10 +141,12 @@ class RegisterModel:
 
 
 class FencedRegisterModel(RegisterModel):
-    """The expected behaviour of a value that refuses outdated fencing tokens."""
+    """A model, for linearizability checks, of a stored value that refuses reads and writes
+    with outdated fencing tokens.
+    """
 
-    # `fenced write` and `fenced read` have a token, and succeed only if no higher token was used before. Other
-    # operations always succeed.
+    # The operations `fenced write` and `fenced read` carry a fencing token, and succeed only if no higher token was
+    # used before. Other operations are never refused.
 
     ops = RegisterModel.ops | {"fenced write", "fenced read"}
 
@@ -160,8 +172,8 @@ class FencedRegisterModel(RegisterModel):
 class CellModel:
     """The expected behaviour of a cell (a stored value), which only the latest holder of a lock may write."""
 
-    # `open` gives a holder the permission to write by `put`, until the next `open`. `drop` empties the cell, as a loss
-    # of the servers' data does.
+    # The operation `open` gives a lock holder the right to write with `put`, until the next `open`. The operation
+    # `drop` empties the cell, as happens when the servers lose their data.
 
     ops = frozenset({"open", "put", "read", "drop"})
 
@@ -175,7 +187,8 @@ class CellModel:
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
         self.drops = any(operation.op == "drop" for operation in operations)
         self.bump = int(any(operation.version is not None for operation in operations))
-        fences: dict[Any, ModelFence] = {}  # maps the id of an ``open`` call to the permission that the call gave
+        # Maps the id of each recorded ``open`` call to the fence (write permission) that it got.
+        fences: dict[Any, ModelFence] = {}
         numbers: dict[tuple[int, str], int] = {}
         for operation in operations:
             call = operation.call
@@ -239,7 +252,10 @@ class CellModel:
 
 
 def _below(one: ModelFence, other: ModelFence) -> bool:
-    """Return whether ``other`` is a newer permission to write than ``one``."""
+    """Return whether the write permission (fence) ``one`` is older than ``other``.
+
+    It is older if it has a lower fencing token, or if the same lock holder obtained it earlier.
+    """
     return one.token < other.token or (one[:2] == other[:2] and one.opening < other.opening)
 
 

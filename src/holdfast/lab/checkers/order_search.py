@@ -38,12 +38,14 @@ PRUNED_FROM = 32
 
 
 class GaveUp(Exception):
-    """Raised when the search for an order of operations takes more steps than allowed."""
+    """Raised when the linearizability checker exceeds its step limit while it searches for a valid order
+    of the recorded operations.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Stuck:
-    """An operation whose recorded answer cannot be true, in whatever order the operations took effect."""
+    """A linearizability violation: an operation whose recorded result no ordering of the operations can explain."""
 
     operation: HistoryOperation
     states: list[State]
@@ -55,10 +57,11 @@ class Stuck:
 
 
 def search(model: Model, operations: Sequence[HistoryOperation], most_steps: int = MOST_STEPS) -> Stuck | None:
-    """Search for an order of the operations that explains all recorded answers.
+    """Check linearizability: search for a sequential order of ``operations`` in which ``model`` gives
+    all their recorded results.
 
-    Return None if such an order exists, or else the first operation whose answer is impossible. Raises an error after
-    ``most_steps`` steps.
+    Return None if such an order exists, or else the first operation whose result is impossible. Raises an error after
+    ``most_steps`` search steps.
     """
     model.prepare(operations)
     followed = _Search(model, most_steps)
@@ -71,9 +74,9 @@ def search(model: Model, operations: Sequence[HistoryOperation], most_steps: int
 
 
 def _moments(operations: Sequence[HistoryOperation]) -> list[tuple[HistoryOperation, bool]]:
-    """Return the calls and answers of all operations, sorted by time."""
-    # Each item has the operation, and True for its answer or False for its call. At equal times calls come first, so
-    # that the operations count as simultaneous.
+    """Return the start (call) and the end (reply) of each recorded operation as separate items, sorted by time."""
+    # Each item is a pair (operation, is_reply), where False marks the start of the call and True its reply. If times
+    # are equal, calls sort first, so that the operations count as concurrent.
     moments = [(one.call["at"], False, number, one) for number, one in enumerate(operations)]
     for number, one in enumerate(operations):
         if one.end is not None and one.outcome != UNKNOWN:
@@ -86,27 +89,39 @@ Configuration = tuple[State, int]
 
 
 class _Search:
-    """A search for an order of operations that explains all recorded answers about one value."""
+    """A linearizability check of one key: a search for an order of its operations that
+    explains all recorded results.
+    """
 
     def __init__(self, model: Model, most_steps: int) -> None:
         self.model = model
         self.left = most_steps
-        # Each possible value, with a bit for each operation that has taken effect to reach it.
+        # Each configuration is a state that the value could be in, paired with a bit mask of the operations that
+        # have taken effect to reach it.
         self.configurations: set[Configuration] = {(model.initial(), 0)}
-        self.silent: dict[int, HistoryOperation] = {}  # maps a bit to its operation, if the operation changes nothing
-        # Maps a bit to its operation, if the operation may change the value.
+        # Each pending operation is identified by one bit of a mask. This maps those bits to the operations that cannot
+        # change the value, such as reads.
+        self.silent: dict[int, HistoryOperation] = {}
+        # Each pending operation is identified by one bit of a mask. This maps those bits to the operations
+        # that may change the value.
         self.active: dict[int, HistoryOperation] = {}
-        self.alike: dict[Hashable, list[int]] = {}  # maps an effect to the bits of the operations that have it
-        self.likes: dict[int, Hashable] = {}  # maps the bit of an operation to the operation's effect
+        # Each pending operation is identified by one bit. This maps an effect on the value to the bits of all
+        # operations with that effect.
+        self.alike: dict[Hashable, list[int]] = {}
+        # Maps the bit that identifies a pending operation to the effect which that operation has on the value.
+        self.likes: dict[int, Hashable] = {}
         self.bits: dict[HistoryOperation, int] = {}
-        self.maybe = 0  # the bits of operations that may never take effect
-        # Maps the bit of a refused operation to the bit of its earlier attempt.
+        self.maybe = 0  # This bit mask marks the pending operations that may or may not ever take effect.
+        # A refused operation may have been a retry whose first attempt succeeded. This maps the refused operation to
+        # that possible first attempt. Each is identified by its bit in a bit mask.
         self.first_attempts: dict[int, int] = {}
         self.answered: list[HistoryOperation] = []
         self._used = 0
 
     def call(self, operation: HistoryOperation) -> None:
-        """Add an operation to the search, which may take effect from now on."""
+        """Record the invocation of ``operation`` in the linearizability search. From this
+        point on, it may take effect.
+        """
         bit = self.bits[operation] = self._bit()
         if not self.model.silent(operation):
             unknown = operation.outcome == UNKNOWN
@@ -127,8 +142,10 @@ class _Search:
         self.alike.setdefault(like, []).append(bit)
 
     def answer(self, operation: HistoryOperation) -> Stuck | None:
-        """Discard all orders of the operations that contradict the recorded answer of ``operation``."""
-        # Return None, or a description of the contradiction if no order is left.
+        """Process the recorded result of ``operation`` in the linearizability search: discard every candidate order of
+        operations that contradicts it.
+        """
+        # Return None if at least one order remains possible, and otherwise a description of the contradiction.
         bit = self.bits[operation]
         kept = self._with(bit, operation)
         if not kept:
@@ -239,7 +256,9 @@ class _Search:
         return not (one & self.maybe & ~other) and not (other & silent & ~one)
 
     def _stuck(self, operation: HistoryOperation) -> Stuck:
-        """Return a description of an operation whose recorded answer is impossible."""
+        """Return the details of a linearizability violation: no order of operations explains
+        the result of ``operation``.
+        """
         states = list(dict.fromkeys(state for state, _ in self.configurations))
         open_ = [one for one in (*self.active.values(), *self.silent.values()) if one.call is not operation.call]
         return Stuck(operation, states, open_, self.answered[-SHOWN_BEFORE:])
@@ -251,8 +270,13 @@ def _effect(unknown: HistoryOperation) -> Hashable:
 
 
 def _first_attempt(refused: HistoryOperation) -> HistoryOperation:
-    """Return an earlier attempt of a refused operation, which may have succeeded without the client's knowledge."""
-    # The server may have executed the first attempt, lost the reply, and refused only the second attempt.
+    """Return a hypothetical earlier attempt of ``refused``, an operation that a server refused during a test. The
+    attempt's outcome is unknown.
+
+    The linearizability checker has to consider it, because it may have succeeded without the client's knowledge.
+    """
+    # The client may have retried: the server executed the first attempt, its reply was lost, and the
+    # server refused only the retry.
     return HistoryOperation(
         refused.call, None, UNKNOWN, refused.op, refused.value, None, False, None, None, refused.fence
     )

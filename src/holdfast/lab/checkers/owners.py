@@ -20,7 +20,7 @@ from .verdict import Verdict
 
 
 class Gap(NamedTuple):
-    """A period in which nobody held a lock."""
+    """A period of a test run, from ``start`` to ``end``, during which the lock ``key`` had no holder."""
 
     key: Name
     start: float

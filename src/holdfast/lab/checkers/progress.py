@@ -33,30 +33,45 @@ class _Watch:
         self.longest_s = 0.0
         self.open: dict[tuple[str, Name], Event] = {}
         self.calm: Event | None = None
-        # Maps a lock to the time when it was last acquired or released, or when a wait for it was last counted.
+        # Maps each lock to the time from which further waiting is measured: when it was last acquired or released, or
+        # when waiting time was last added up.
         self.changed: dict[Name, float] = {}
-        # Maps a lock to the seconds for which it was free although a process requested it.
+        # Maps each lock to the total number of seconds during which it was free even though a
+        # process was waiting for it.
         self.vain_s: dict[Name, float] = {}
 
     def becomes_calm(self, calm: Event) -> None:
-        """Begin to measure how long requests wait, because all injected faults are over."""
+        """Record that all injected faults have ended, and start timing how long lock requests wait. ``calm`` is the
+        event that marks this moment in the test's history.
+        """
         self.calm = calm
         self.vain_s.clear()
 
     def calm_ends(self, at: float) -> None:
-        """Check the unanswered requests, and stop measuring, because a new fault begins."""
+        """Record that a fault-free ("calm") period of the test ends at the time ``at``,
+        because a new fault is injected.
+
+        Report a violation for each pending lock request that has already waited too long during this period.
+        """
         for one in self.open.values():
             self.answered(one, at)
         self.calm = None
 
     def changes(self, key: Name, at: float) -> None:
-        """Record that a lock was acquired or became free."""
+        """Record that the lock ``key`` was acquired or became free at the time ``at``. This resets the count of seconds
+        that clients have spent requesting it without success.
+        """
         self.changed[key] = at
         self.vain_s.pop(key, None)
 
     def gave_up(self, ask: Event, end: Event) -> None:
-        """Report a violation if a lock was free for too long, although processes requested it."""
-        # `ask` is the event of a request that a process gave up, and `end` the event of its end.
+        """Record that a process gave up waiting for a lock.
+
+        Report a violation if processes have been requesting this lock for too long while it was
+        free, and none of them got it.
+        """
+        # `ask` is the recorded event in which a process requested the lock, and `end` the one
+        # in which it gave up waiting.
         if self.calm is None:
             return
         key, at, before_s = ask["key"], end["at"], self.vain_s.get(ask["key"], 0.0)
@@ -71,9 +86,11 @@ class _Watch:
             )
 
     def answered(self, begin: Event, at: float, *end: Event) -> None:
-        """Report a violation if a request or an operation was not answered in time."""
-        # `begin` is the event of the request, and `end` the event of its answer, if there is one. `at` is the time
-        # until which the request has waited.
+        """Report a violation if a lock request or other call in the recorded test waited too long for its answer
+        after all faults had ended.
+        """
+        # `begin` is the recorded event of the request, and `end` the event of its answer, if there is one. `at` is the
+        # time up to which the request is known to have waited.
         if self.calm is None:
             return
         waited_s = at - max(begin["at"], self.calm["at"])

@@ -25,9 +25,11 @@ def check(events: Iterable[Event]) -> Verdict:
     verdict = Verdict("tokens")
     holders = Holders()
     fits = capacities({})
-    # Maps a lock and a weight to the acquisition with the highest token so far.
+    # `newest[lock][weight]` is the acquisition with the highest fencing token so far, among those that took
+    # `weight` permits of that lock.
     newest: dict[Name, dict[int, Event]] = {}
-    # Maps the id of a request to the acquisition that had the highest token when the request began.
+    # Maps the id of each pending lock request to the acquisition of that lock that had the highest fencing
+    # token when the request began.
     before: dict[Name, Event] = {}
     seen: dict[tuple[Name, int], Event] = {}
     for event in events:

@@ -27,7 +27,9 @@ class Violation:
 
 @dataclass(slots=True)
 class Verdict:
-    """The result of a check of recorded events: how much was checked, and which guarantees were broken."""
+    """The result of checking a test's recorded history for one property: how much was checked, and
+    which violations were found.
+    """
 
     name: str
     checked: int = 0
@@ -46,7 +48,9 @@ class Verdict:
         return not self.counts and not self.undecided
 
     def add(self, kind: str, text: str, *events: Event) -> None:
-        """Add a broken guarantee to the result."""
+        """Record a violation of type ``kind`` that a checker has found, with its description and the
+        recorded events that show it.
+        """
         self.counts[kind] += 1
         if len(self.violations) < SHOWN:
             self.violations.append(Violation(text, events, kind))

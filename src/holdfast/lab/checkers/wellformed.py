@@ -38,7 +38,8 @@ def check(events: Iterable[Event]) -> Verdict:
         elif what in ("lost", "left"):
             over.setdefault(("ask", event["id"]), event)
     for name, event in (over | ended).items():
-        # Check this after all events, because a partition's ``own`` event may be written before its ``ask`` event.
+        # Report events that end an operation which never began. This is checked only after all events are read, because
+        # the event that grants a partition (``own``) may be recorded before the one that requests it (``ask``).
         if name not in begun:
             verdict.add("no beginning", f"{event['what']!r} of the id {event['id']!r}, which has no beginning", event)
     missing = [what for what in ("start", "end") if what not in seen]

@@ -61,7 +61,9 @@ def check(events: Iterable[Event]) -> Verdict:
 
 
 class _Counter:
-    """The recorded increments of one counter, and its final value."""
+    """A tally of the increments of one counter during a test, with the counter's final value,
+    used to detect lost updates.
+    """
 
     def __init__(self, key: Name) -> None:
         self.key = key
@@ -70,7 +72,9 @@ class _Counter:
         self.final: Event | None = None
 
     def end(self, end: Event, verdict: Verdict) -> None:
-        """Record the end of an increment. Report a violation if an earlier increment had the same result."""
+        """Count ``end``, the recorded outcome of one increment. If an earlier increment produced the same value, add a
+        lost update to ``verdict``.
+        """
         if end["what"] in ("refused", "failed"):
             self.surely_not += 1
         if end["what"] != "done":
@@ -89,7 +93,9 @@ class _Counter:
             )
 
     def judge(self, verdict: Verdict) -> None:
-        """Report a violation if the counter's final value does not match the number of increments."""
+        """Add a violation to ``verdict`` if the counter's final value is below the number of acknowledged increments,
+        or above the number that can have succeeded.
+        """
         if self.final is None:
             return
         verdict.checked += self.done
@@ -114,7 +120,8 @@ class _Set:
 
     def __init__(self, key: Name) -> None:
         self.key = key
-        self.added: dict[Any, Event] = {}  # maps an element to the event of the call that added it
+        # Maps each element of the set to the recorded event of the call that added it.
+        self.added: dict[Any, Event] = {}
         self.ends: dict[Any, Event] = {}
         self.final: Event | None = None
 
@@ -125,7 +132,10 @@ class _Set:
         self.ends[freeze(call.get("value"))] = end
 
     def judge(self, reads: list[tuple[Event, Event]], verdict: Verdict) -> None:
-        """Report elements that the set has lost, and elements that nobody added."""
+        """Check the recorded reads and the final contents of the set under test, and add any violations to ``verdict``.
+
+        Violations include acknowledged elements that are missing, and elements that nobody added.
+        """
         for _, read in reads:
             self._contents(read, verdict)
         if self.final is None:
@@ -157,7 +167,10 @@ class _Set:
                     )
 
     def _contents(self, read: Event, verdict: Verdict) -> set[Any]:
-        """Return the elements that a read returned. Report duplicates, and elements that nobody added."""
+        """Return the elements that a recorded read of the set returned.
+
+        Duplicates, and elements that no process successfully added, are reported to ``verdict`` as violations.
+        """
         verdict.checked += 1
         found = Counter(_elements(read))
         for element, count in found.items():
@@ -173,6 +186,8 @@ class _Set:
 
 
 def _elements(read: Event) -> list[Any]:
-    """Return the elements in the answer to a recorded read of a set."""
+    """Return the elements that a read of a set returned, as hashable values. ``read`` is the event that records
+    this read in a test's history.
+    """
     value = read.get("value")
     return [freeze(one) for one in value] if isinstance(value, list) else [] if value is None else [freeze(value)]  # pyright: ignore[reportUnknownVariableType]

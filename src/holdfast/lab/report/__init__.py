@@ -27,7 +27,9 @@ def write(folder: Path, target: Path | None = None) -> Path:
     """
     found = sorted(path.parent for path in folder.rglob("history.jsonl"))
     if not found:
-        raise FileNotFoundError(f"{folder} has no history.jsonl: give the folder of a storm")
+        raise FileNotFoundError(
+            f"{folder} has no history.jsonl: give the folder of a storm (the output of a fault-injection test)"
+        )
     target = target or folder / "report.html"
     target.write_text(page([load(one) for one in found]), encoding="utf-8")
     return target
@@ -47,7 +49,9 @@ def load(folder: Path) -> StormRun:
 
 
 def results_of(events: Sequence[Event], verdicts: Iterable[Verdict]) -> dict[str, Any]:
-    """Return the results of a test. If they were not saved, check its recorded events now."""
+    """Build the summary of a fault-injection test from its recorded ``events`` and the checkers' ``verdicts``. This is
+    for tests whose results were not saved.
+    """
     start = history.History(list(events)).start
     whos = {event["who"] for event in events if event["what"] in ("ask", "own", "call")}
     return {

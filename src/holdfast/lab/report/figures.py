@@ -43,7 +43,7 @@ class FaultSpan(NamedTuple):
 
 
 class HeldSpan(NamedTuple):
-    """The time during which a process held a lock, and why this time ended."""
+    """A time interval during which one process held a lock, and the reason why it ended."""
 
     who: str
     start: float
@@ -64,7 +64,7 @@ class WaitSpan(NamedTuple):
 class HandOver(NamedTuple):
     """The time that a free lock took to pass to the next process that waited for it."""
 
-    # It begins when the lock is free and a process waits for it.
+    # `start` is the first moment at which the lock was free while a process was waiting for it.
 
     key: Name
     cause: str
@@ -73,13 +73,15 @@ class HandOver(NamedTuple):
 
     @property
     def length_s(self) -> float:
-        """How many seconds the lock took to pass to the next process."""
+        """The number of seconds from the lock becoming free until the next waiting process acquired it."""
         return self.end - self.start
 
 
 @dataclass(slots=True)
 class ReportFigures:
-    """The figures that a report shows about one test."""
+    """The statistics that a report shows for one fault-injection test, such as successful
+    operations, faults and waiting times.
+    """
 
     length_s: float = 0.0
     storm_s: float = 0.0
@@ -99,15 +101,17 @@ class ReportFigures:
         return [one.end - one.start for some in self.waited.values() for one in some if one.end < math.inf]
 
     def storm_windows(self) -> tuple[int, list[int]]:
-        """Count the successful operations in each time window while faults were injected."""
-        # The windows go from the first success until all faults were healed. Return the index of the first window, and
-        # the counts.
+        """Return the number of successful operations per time window during the part of the test in
+        which faults were injected.
+        """
+        # Return the index of the first time window with a successful operation, and the counts from that window until
+        # all injected faults were healed.
         first = next((number for number, count in enumerate(self.successes) if count), 0)
         return first, self.successes[first : math.ceil(self.storm_s / WINDOW_S)]
 
     def standstill(self) -> tuple[float, float]:
         """Return the beginning and the length in seconds of the longest period without a successful operation."""
-        # Both are in seconds.
+        # The start time is in seconds, too.
         first, windows = self.storm_windows()
         longest = run = end = 0
         for number, count in enumerate(windows, first + 1):
@@ -118,7 +122,9 @@ class ReportFigures:
 
 
 def figures(events: Sequence[Event]) -> ReportFigures:
-    """Compute the figures for the report about a test. The events must be sorted by time."""
+    """Compute the statistics for the report on a fault-injection test, such as successes over time, faults and waiting
+    times. The recorded ``events`` must be sorted by time.
+    """
     if not events:
         return ReportFigures()
     origin = float(events[0]["at"])
@@ -137,7 +143,9 @@ def figures(events: Sequence[Event]) -> ReportFigures:
 
 
 def _faults(events: Iterable[Event], origin: float, calm: float) -> list[FaultSpan]:
-    """Return all injected faults, sorted by their beginning."""
+    """Return the time span of each fault injected during a test, sorted by start time. Times
+    are relative to ``origin``.
+    """
     # A fault without a recorded end lasts until `calm`, the time at which all faults were healed.
     open_: dict[tuple[str, str], float] = {}
     found: list[FaultSpan] = []
@@ -165,10 +173,13 @@ def _faults(events: Iterable[Event], origin: float, calm: float) -> list[FaultSp
 
 
 def _follow(events: Sequence[Event], origin: float, found: ReportFigures) -> None:
-    """Find out from the recorded events when each process waited for locks and held them."""
+    """Replay a test's recorded events, and add to ``found`` the periods in which each process waited for or held a
+    lock. Times are relative to ``origin``.
+    """
     holders, fits = Holders(), capacities(events[0])
     asks: dict[Name, Event] = {}
-    # Remember all ids, because a partition may be assigned before its request is recorded.
+    # `given` holds the ids of all granted requests, because for a partition the grant may be
+    # recorded before the request.
     given = set[Name]()
     free: dict[Name, tuple[float, str]] = {}
     for event in events:
@@ -202,7 +213,7 @@ def _follow(events: Sequence[Event], origin: float, found: ReportFigures) -> Non
 
 
 class Moment(NamedTuple):
-    """A few seconds of a test that the report shows in detail."""
+    """A time window of a few seconds in a fault-injection test, which the test's report shows in detail."""
 
     title: str
     text: str
@@ -213,7 +224,9 @@ class Moment(NamedTuple):
 
 
 def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin: float, most: int = 6) -> list[Moment]:
-    """Choose the moments of a test that the report shows in detail."""
+    """Choose up to ``most`` time spans of a fault-injection test for the report to show in detail. Their times
+    are relative to ``origin``.
+    """
     # Violations come first, and then the slowest hand-overs of locks, one for each cause.
     chosen: list[Moment] = []
     for verdict in verdicts:
@@ -236,6 +249,9 @@ def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin:
 
 
 def _around(title: str, text: str, key: Name, start: float, end: float, events: tuple[Event, ...] = ()) -> Moment:
-    """Return the recorded events around a violation or a slow change of holder, for the report."""
+    """Return a `Moment` for the report: the period from ``start`` to ``end``, with a margin on both sides.
+
+    The period is that of a violation or of a slow hand-over of the lock ``key``.
+    """
     margin = max(0.02, (end - start) * 0.35)
     return Moment(title, text, key, max(0.0, start - margin), end + margin, events)

@@ -23,7 +23,7 @@ from .texts import AGAIN, AVAILABILITY, BARE, FAULTS, HAND_OVERS, INTRO, PROMISE
 
 @dataclass(frozen=True, slots=True)
 class StormRun:
-    """The recorded events and the results of a test, for a report."""
+    """One run of a fault-injection test, with its recorded events and results, as input for the HTML report."""
 
     title: str
     command: str
@@ -47,7 +47,7 @@ def page(runs: Sequence[StormRun]) -> str:
 
 
 def _head() -> list[str]:
-    """Return the introduction of the report, with the versions of holdfast and Python."""
+    """Return the opening HTML paragraphs of a test report: an introduction, and the versions of holdfast and Python."""
     made = f"holdfast {holdfast.__version__}, Python {platform.python_version()}, {platform.platform()}"
     return [_p(INTRO), _p(made, "soft")]
 
@@ -84,13 +84,17 @@ def _side_by_side(runs: Sequence[StormRun], found: Sequence[ReportFigures]) -> l
 
 
 def _violations(run: StormRun, promised: bool) -> int:
-    """Return how often guarantees were broken in a test."""
-    # If `promised` is true, only the guarantees that holdfast promises count; otherwise, only all others.
+    """Return the number of violations that the checkers found in the fault-injection test ``run``."""
+    # If `promised` is true, count violations of the guarantees that holdfast makes for this test. Otherwise count
+    # violations of the properties that are checked but not guaranteed.
     return sum(sum(one["violations"].values()) for one in run.results["verdicts"] if one["promised"] == promised)
 
 
 def _run(run: StormRun, found: ReportFigures, number: int, several: bool) -> list[str]:
-    """Return the HTML lines of the report about one test."""
+    """Return the HTML lines of the report's section about one fault-injection test.
+
+    ``number`` is used for the section's anchor. If the report covers ``several`` tests, the section gets a heading.
+    """
     origin = float(run.events[0]["at"]) if run.events else 0.0
     parts = [f'<section id="run{number}">']
     if several:
@@ -184,7 +188,7 @@ def _waits(found: ReportFigures) -> list[str]:
 
 
 def _thing(key: object) -> str:
-    """Return the name of a lock, without the partition number that may follow a slash."""
+    """Return the name under which the report lists the lock ``key``: the key without any ``/N`` partition suffix."""
     return str(key).split("/")[0]
 
 
@@ -195,7 +199,7 @@ def _spread(values: Iterable[float]) -> list[str]:
 
 
 def _hand_overs(found: ReportFigures) -> list[str]:
-    """Return the part of the report about how quickly locks passed to their next holders."""
+    """Return the HTML section of a test report that shows how quickly locks passed from one holder to the next."""
     if not found.hand_overs:
         return []
     by_cause: dict[str, list[float]] = {}
@@ -216,7 +220,7 @@ def _hand_overs(found: ReportFigures) -> list[str]:
 
 
 def _moments(run: StormRun, found: ReportFigures, origin: float) -> list[str]:
-    """Return the part of the report about violations and slow hand-overs."""
+    """Return the HTML lines of the report's section that shows each violation and slow lock hand-over in detail."""
     chosen = moments(found, run.results["verdicts"], origin)
     if not chosen:
         return []
@@ -237,7 +241,7 @@ def _moments(run: StormRun, found: ReportFigures, origin: float) -> list[str]:
 
 
 def _promises(run: StormRun) -> list[str]:
-    """Return the table of all guarantees, with the result of checking each of them."""
+    """Return the HTML for the section of a test report that lists each guarantee and whether it held in ``run``."""
     parts = ["<h2>What was promised, and what was found</h2>"]
     promised = [one for one in run.results["verdicts"] if one["promised"]]
     names = list(dict.fromkeys(one["workload"] for one in promised))
@@ -285,8 +289,8 @@ def _again(run: StormRun) -> list[str]:
 
 def _table(heads: Sequence[str], rows: Iterable[Sequence[str]], numbers: int = 0, mark: bool = False) -> str:
     """Return an HTML table."""
-    # After the first column, `numbers` columns are aligned to the right. With `mark`, each cell after the first column
-    # shows the result of a check, and gets a matching colour.
+    # `numbers` is how many columns after the first are right-aligned. If `mark` is true, the cells outside the first
+    # column contain results of checks, and are coloured according to the result.
 
     def cell(tag: str, index: int, content: str) -> str:
         kind = "number" if 0 < index <= numbers else ""

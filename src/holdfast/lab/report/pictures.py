@@ -37,7 +37,9 @@ def box(x: float, y: float, width: float, height: float, kind: str, hover: str) 
 
 
 def availability(found: ReportFigures) -> str:
-    """Draw how many operations succeeded and failed over time, with the injected faults."""
+    """Return an SVG chart of how many operations of a test succeeded and failed over time, with
+    the injected faults marked.
+    """
     successes, troubles, window_s = _windows(found)
     kinds = list(dict.fromkeys(fault.kind for fault in found.faults))
     top, up, down, row = 14, 150, 44, 20
@@ -78,13 +80,15 @@ def availability(found: ReportFigures) -> str:
 
 
 def _describe(fault: FaultSpan) -> str:
-    """Return the text that is shown when the mouse is over a fault."""
+    """Return the tooltip for an injected fault in a chart of the test report."""
     lasted = f", {duration(fault.end - fault.start)}" if fault.end > fault.start else ""
     return f"{fault.kind} {fault.of} at {fault.start:.2f} s{lasted}"
 
 
 def _windows(found: ReportFigures) -> tuple[list[int], list[int], float]:
-    """Return how many operations succeeded and failed in each time window."""
+    """Return the data for a chart of a test over time: the numbers of successful operations per time window, the
+    numbers of failed ones, and the length of a window in seconds.
+    """
     # If there are too many windows to draw, neighbouring windows are merged.
     wide = -(-len(found.successes) // MOST_WINDOWS) or 1
     sums = [
@@ -97,7 +101,12 @@ def _windows(found: ReportFigures) -> tuple[list[int], list[int], float]:
 def _steps(
     counts: Sequence[int], window_s: float, x: Callable[[float], float], base: float, scale: float, kind: str
 ) -> str:
-    """Return an SVG path that shows counts over time as a filled area."""
+    """Return an SVG path that draws ``counts``, one for each ``window_s`` seconds, as a filled step chart
+    with the CSS class ``kind``.
+
+    ``x`` converts a time to an x coordinate. ``base`` is the y coordinate of zero, and ``scale`` the
+    change in y for each unit.
+    """
     way = [f"M{x(0.0):.1f} {base}"]
     last = 0
     for index, count in enumerate(counts):
@@ -170,7 +179,9 @@ def _bin(value: float) -> int:
 
 
 def lanes(found: ReportFigures, moment: Moment) -> str:
-    """Draw when each process held a lock and when it waited, as horizontal bars."""
+    """Return an SVG timeline of the time span ``moment``, with a row for each process. Its bars show when the process
+    held the lock and when it waited.
+    """
     start, end = moment.start, moment.end
     held = [one for one in found.held.get(moment.key, []) if one.start <= end and one.end >= start]
     waited = [one for one in found.waited.get(moment.key, []) if one.start <= end and one.end >= start]

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple, Protocol
 
 @dataclass(frozen=True, slots=True)
 class AdapterOptions:
-    """The settings for the use of another library's lock."""
+    """The options with which a fault-injection test creates its adapter for a third-party lock library."""
 
     url: str
     """The engine's URL, as holdfast writes it."""
@@ -33,7 +33,7 @@ class RivalLock(Protocol):
         ...
 
     def close(self) -> None:
-        """Close the connections of the library to its server."""
+        """Close the connections that the third-party lock library under test has to its server."""
         ...
 
 

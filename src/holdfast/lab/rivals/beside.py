@@ -44,7 +44,10 @@ def beside(
     for name in names:
         if find_spec(RIVALS[name].module) is None:
             package = RIVALS[name].package
-            raise Unsupported(f"the rival {name} needs the package {package}: pip install 'holdfast[bench]'")
+            raise Unsupported(
+                f"comparing holdfast with the lock library {name} needs the package {package}: pip install "
+                "'holdfast[bench]'"
+            )
     kept = True
     for site in dict.fromkeys(RIVALS[name].engine for name in names):
         rows: list[list[str]] = []
@@ -61,7 +64,9 @@ def beside(
 def _storm(
     site: str, plan: StormPlan, ttl_s: float, folder: Path, check: Callable[[], None], say: Callable[[str], None]
 ) -> StormOutcome:
-    """Inject faults while processes use one library's lock on new servers, and return the results."""
+    """Run one fault-injection test of a library's lock on newly started servers of the kind
+    ``site``, and return its outcome.
+    """
     with started_target(site, ttl_s) as target:
         faults = [fault for fault in plan.faults if fault not in impossible_faults(target, plan.faults)]
         say(f"{target.title}: {plan.rival or OURS}; {plan.seconds:g} s, seed {plan.seed}")
@@ -70,8 +75,8 @@ def _storm(
 
 def _rows(name: str, outcome: StormOutcome) -> list[list[str]]:
     """Return the table rows with the test results of one library's lock."""
-    # holdfast has two rows: one for a value in a plain file, and one for a value in a cell, which refuses outdated
-    # writes.
+    # holdfast's lock gets two rows: one for protecting a plain file, and one for protecting a cell (a stored value that
+    # refuses writes from former holders).
     events = history.read(outcome.folder / "history.jsonl").events
     found = [row(name, figures(events, KEY, BARE))]
     if name == OURS:

@@ -43,7 +43,11 @@ class _Followed:
 
 
 def figures(events: Sequence[Event], key: str, register: str) -> RivalFigures:
-    """Return what happened to a lock and to the value that it protects during a test."""
+    """Compute the metrics by which lock libraries are compared, such as the number of lost updates, from the
+    recorded events of one test.
+
+    ``key`` is the name of the lock, and ``register`` is the name of the value that the lock protects.
+    """
     ours = [event for event in events if event.get("key", key) == key]
     found = _follow(ours)
     lost = writes.check(of_keys(events, register.__eq__))
@@ -60,7 +64,9 @@ def figures(events: Sequence[Event], key: str, register: str) -> RivalFigures:
 
 
 def _follow(events: Iterable[Event]) -> _Followed:
-    """Count how often a lock was acquired, lost, or held by two processes at once."""
+    """Replay a test's recorded events, and count how often a lock was acquired, lost, or
+    held by two processes at once.
+    """
     found, holders = _Followed(), Holders()
     for event in events:
         began, ended = holders.follow(event)
@@ -75,7 +81,10 @@ def _follow(events: Iterable[Event]) -> _Followed:
 
 
 def _begins(found: _Followed, began: Holding, others: list[Holding]) -> None:
-    """Count an acquisition of the lock."""
+    """Add the lock acquisition ``began`` to the statistics in ``found``.
+
+    ``others`` are the holders that still had the lock at that moment; if there are any, an overlap is counted.
+    """
     found.turns += 1
     if (at := found.killed_at.pop(began.key, None)) is not None:
         found.orphans_s.append(began.own["at"] - at)

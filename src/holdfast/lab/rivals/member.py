@@ -18,17 +18,19 @@ KEY = f"lock:{LOCK}"
 
 
 class RivalMember(StormMember):
-    """The objects that all threads of a process share when it tests the lock of another library."""
+    """The state shared by all threads of a worker process, in a fault-injection test of a third-party lock library."""
 
     def connect(self) -> None:
-        """Do nothing, since each thread connects when it first needs the lock."""
+        """Do nothing. In a test of a third-party lock, each thread opens its own connection
+        when it first needs the lock.
+        """
 
     def disconnect(self) -> None:
         """Do nothing, since each thread closes its connection itself."""
 
 
 class RivalCounter(Workload):
-    """A test in which processes increment a counter under the lock of another library."""
+    """A test workload in which processes increment a shared counter while they hold a lock of a third-party library."""
 
     name = "counter"
     title = "read, add one, write back, under a rival's lock"
@@ -58,7 +60,8 @@ class RivalCounter(Workload):
             return
         self.member.write("own", key=KEY, id=id)
         self._count()
-        # A process that uses holdfast writes to a stored value at this point, so wait for about as long.
+        # When this test runs with holdfast's own lock, the process makes one more write at this point. With another
+        # library's lock, pause for about as long instead, to keep the comparison fair.
         self.member.pause(WORK_S)
         told_at = lock.lost_at()
         self.member.write("lost", at=told_at, key=KEY, id=id, why="released" if told_at is None else "told")
@@ -73,7 +76,9 @@ class RivalCounter(Workload):
                 self._reconnect()
 
     def _count(self) -> None:
-        """Increment the counter in the file, and record the new value."""
+        """Increment the test's shared counter file by a non-atomic read, pause and write, and record the
+        operation in the test's history.
+        """
         id = self._new_id()
         self.member.write("call", op="incr", key=BARE, id=id)
         value = (self.file.read() or 0) + 1
@@ -82,7 +87,7 @@ class RivalCounter(Workload):
         self.member.write("done", id=id, value=value)
 
     def _connected(self) -> RivalLock:
-        """Return the lock of the other library. Connect first if necessary."""
+        """Return the adapter for the third-party lock under test, creating and connecting it on first use."""
         if self.lock is None:
             options: dict[str, Any] = self.member.options
             made = RIVALS[options["rival"]].make
@@ -90,13 +95,15 @@ class RivalCounter(Workload):
         return self.lock
 
     def _gave_up(self, id: str, trouble: Exception) -> None:
-        """Record that the lock could not be acquired, and pause for a moment."""
+        """Record that the lock request ``id`` failed with the error ``trouble``, then reconnect and pause briefly."""
         self.member.write("gave_up", key=KEY, id=id, why=f"{type(trouble).__name__}: {trouble}"[:200])
         self._reconnect()
         self.member.pause(0.2)
 
     def _reconnect(self) -> None:
-        """Close the connection to the server. A new one is opened when the lock is next needed."""
+        """Discard the third-party lock object and close its connection, so that the next use of the
+        lock reconnects to the server.
+        """
         lock, self.lock = self.lock, None
         if lock is not None:
             with contextlib.suppress(Exception):

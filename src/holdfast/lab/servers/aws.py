@@ -20,7 +20,9 @@ ENVIRONMENT = {
 
 @contextlib.contextmanager
 def local_credentials() -> Generator[None]:
-    """Replace the settings of AWS in the environment of this process and its children, and restore them afterwards."""
+    """Replace the ``AWS_*`` environment variables with credentials for the local test servers, and restore them at the
+    end of the ``with`` block. Child processes inherit the change.
+    """
     before = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("AWS_")}
     os.environ.update(ENVIRONMENT)
     try:

@@ -28,7 +28,7 @@ class ConsulServer(ServerProcess):
         return f"consul://{f':{self.token}@' * bool(self.token)}127.0.0.1:{self.port}"
 
     def new_url(self) -> str:
-        """Return a URL with a folder that no other URL has."""
+        """Return a URL of this Consul server with a new key prefix, which no earlier URL has used."""
         return f"{self.url}/{next(self._numbers)}"
 
     def argv(self) -> list[str]:
@@ -46,7 +46,7 @@ class ConsulServer(ServerProcess):
     def answers(self) -> bool:
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=30)
         try:
-            # A new leader accepts writes a moment after it was elected.
+            # Test readiness with a write, because Consul accepts writes only a moment after it has elected its leader.
             connection.request("PUT", "/v1/kv/ready", "yes", {"X-Consul-Token": self.token} if self.token else {})
             return connection.getresponse().status == 200
         except http.client.HTTPException:

@@ -10,7 +10,7 @@ from .server import ServerProcess, find_program
 
 
 class DynamoServer(ServerProcess):
-    """A dynalite for tests, which keeps its data when it is restarted."""
+    """A DynamoDB emulator (dynalite) for tests. It keeps its data when it is restarted."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -21,7 +21,7 @@ class DynamoServer(ServerProcess):
         return f"http://127.0.0.1:{self.port}"
 
     def new_url(self) -> str:
-        """Return a URL with a table that no other URL has."""
+        """Return a ``dynamodb://`` URL for this test server that names a new, unused table."""
         return f"dynamodb://us-east-1/holdfast-{next(self._numbers)}?endpoint={self.endpoint}&create=true"
 
     def argv(self) -> list[str]:

@@ -36,12 +36,12 @@ class KubernetesServer(ServerProcess):
 
     @property
     def ca(self) -> Path:
-        """The file with the certificate by which clients recognise the Kubernetes API server."""
+        """The path of the certificate with which clients verify the Kubernetes API server."""
         return self.folder / "certs" / "apiserver.crt"
 
     def argv(self) -> list[str]:
         binary = find_program("kubernetes", "kube-apiserver", package="kubernetes-server of conda-forge")
-        key = self.folder / "certs" / "apiserver.key"  # which the server creates at its first start
+        key = self.folder / "certs" / "apiserver.key"  # kube-apiserver creates this file on its first start
         return [
             binary, "--etcd-servers", f"http://{self.etcd.address}", "--bind-address", "127.0.0.1",
             "--secure-port", str(self.port), "--cert-dir", str(self.folder / "certs"),
@@ -72,7 +72,9 @@ class KubernetesServer(ServerProcess):
         super().launch()
 
     def _openssl(self, command: str) -> None:
-        """Run a command of openssl that creates a certificate or a request for one."""
+        """Run ``openssl`` with the arguments in ``command``, to create a certificate or a
+        certificate signing request.
+        """
         key = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2"
         name, _, options = command.partition(" ")
         arguments = [name, *(key.split() if name == "req" else ()), *options.split()]
@@ -86,7 +88,8 @@ class KubernetesServer(ServerProcess):
 
     def answers(self) -> bool:
         try:
-            return self.request("GET", "/readyz")[0] == 200  # which takes seconds if many clients are waiting
+            # This readiness check can take seconds if many clients are waiting.
+            return self.request("GET", "/readyz")[0] == 200
         except (ssl.SSLError, http.client.HTTPException):
             return False
 
@@ -96,7 +99,7 @@ class KubernetesServer(ServerProcess):
         super().__exit__(kind, error, trace)
         self.etcd.__exit__(kind, error, trace)
 
-    # -- requests
+    # The following methods call the Kubernetes API.
 
     def request(
         self, method: str, path: str, body: Any = None, timeout_s: float = 30, token: str = ADMIN
@@ -140,7 +143,8 @@ class KubernetesServer(ServerProcess):
 
     def kubeconfig(self, namespace: str, user: dict[str, Any] | None = None, port: int = 0) -> Path:
         """Write a kubeconfig file for this server, and return its path."""
-        # `user` has the credentials. By default they are the worker's token. `port` replaces that of the server.
+        # `user` is a dict of credentials, and defaults to the token of the test's worker account. `port`, if given, is
+        # used instead of the server's own port.
         cluster = {"server": f"https://127.0.0.1:{port or self.port}", "certificate-authority": str(self.ca)}
         content = {
             "current-context": "test",
@@ -149,7 +153,7 @@ class KubernetesServer(ServerProcess):
             "users": [{"name": "u", "user": user or {"token": WORKER}}],
         }
         file = self.folder / f"{namespace}{f'-{port}' * bool(port)}.kubeconfig"
-        file.write_text(json.dumps(content))  # which is YAML as well
+        file.write_text(json.dumps(content))  # A kubeconfig is a YAML file, and JSON is valid YAML.
         return file
 
     def new_url(self) -> str:
@@ -157,10 +161,12 @@ class KubernetesServer(ServerProcess):
         return f"kubernetes://?kubeconfig={self.kubeconfig(self.new_namespace())}"
 
     def url_by_port(self, port: int) -> str:
-        """Return a URL with the newest namespace that leads to another port, such as that of a proxy."""
+        """Return a URL that connects to ``port``, such as that of a proxy, instead of the server's own port. It uses
+        the most recently created namespace.
+        """
         return f"kubernetes://?kubeconfig={self.kubeconfig(self._newest_namespace, port=port)}"
 
     @property
     def url(self) -> str:
-        """A URL with a new, empty Kubernetes namespace at each use."""
+        """A holdfast URL for this server. Each access returns a URL with a new, empty Kubernetes namespace."""
         return self.new_url()

@@ -29,11 +29,13 @@ class MongoServer(ServerProcess):
 
     @property
     def direct_url(self) -> str:
-        """A URL whose clients keep to the address in it, which may therefore be replaced by that of a proxy."""
+        """A URL that makes clients connect only to the given address, without discovering other servers. A test can
+        therefore replace the address with that of a proxy.
+        """
         return f"mongodb://127.0.0.1:{self.port}/test?directConnection=true"
 
     def new_url(self) -> str:
-        """Return a URL with a new MongoDB collection."""
+        """Return a URL of this server that names a new, unused collection."""
         return f"{self.url}{'&' if self.replica_set else '?'}collection=holdfast-{next(self._numbers)}"
 
     def argv(self) -> list[str]:
@@ -61,7 +63,7 @@ class MongoServer(ServerProcess):
                 member = {"_id": 0, "host": f"127.0.0.1:{self.port}"}
                 self._client.admin.command("replSetInitiate", {"_id": self.replica_set, "members": [member]})
             return bool(found["isWritablePrimary"])
-        except OperationFailure:  # the set is being created
+        except OperationFailure:  # The replica set is still being initiated.
             return False
         except PyMongoError as error:
             raise ConnectionError(str(error)) from error

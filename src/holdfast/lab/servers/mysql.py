@@ -16,7 +16,7 @@ def server_program() -> str:
     try:
         return find_program("mysql", "mariadbd", "mysqld", package="mariadb-server")
     except NotInstalled:
-        # Debian installs it where only root's PATH leads.
+        # Debian installs the server in /usr/sbin, which is only on root's PATH.
         if found := shutil.which("mariadbd", path="/usr/sbin"):
             return found
         raise
@@ -36,7 +36,7 @@ class MySqlServer(ServerProcess):
         return f"mysql://root@127.0.0.1:{self.port}/{self.database}"
 
     def new_url(self) -> str:
-        """Return a URL with a new table."""
+        """Return a URL for this MySQL server that names a table which no other test has used."""
         return f"{self.url}?table=holdfast_{next(self._numbers)}"
 
     @property
@@ -49,7 +49,8 @@ class MySqlServer(ServerProcess):
         super().start()
 
     def argv(self) -> list[str]:
-        # A socket in the folder could have too long a path, and nobody uses it.
+        # MySQL's Unix socket is not used. It gets a short relative name, because a path in the test's folder
+        # could be too long for a socket.
         listen = [f"--port={self.port}", f"--socket=holdfast-{self.port}.sock"]
         return [*self._program(), *listen, f"--init-file={self.folder / 'init.sql'}"]
 
@@ -71,7 +72,8 @@ class MySqlServer(ServerProcess):
         (self.folder / "init.sql").write_text(f"CREATE DATABASE IF NOT EXISTS {self.database};\n")
         program = server_program()
         user = ["--user=root"] if os.geteuid() == 0 else []
-        is_mariadb = Path(program).resolve().name == "mariadbd"  # its package also has links with MySQL's names
+        # Resolve symbolic links first, because MariaDB's package also installs its programs under MySQL's names.
+        is_mariadb = Path(program).resolve().name == "mariadbd"
         installer = shutil.which("mariadb-install-db", path=self._installer_path(program)) if is_mariadb else None
         if installer is None:
             command = [*self._program(), "--initialize-insecure"]

@@ -32,7 +32,9 @@ def binary(name: str) -> str:
 
 
 def prepare(*command: str) -> None:
-    """Run a command as the user who owns the PostgreSQL server."""
+    """Run a setup command, such as ``initdb`` or ``cp``, as the operating system user that the
+    PostgreSQL test server runs as.
+    """
     # Ctrl-C at the terminal does not interrupt the command.
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL, process_group=0, **as_user())
 
@@ -68,7 +70,7 @@ def template() -> Path:
 
 
 def forget_template() -> None:
-    """Delete the data folder from which new PostgreSQL servers are copied."""
+    """Delete the template data folder, of which each new PostgreSQL test server gets a copy, if it has been created."""
     if template.cache_info().currsize:
         shutil.rmtree(template().parent)
         template.cache_clear()
@@ -108,7 +110,7 @@ class Unprivileged(ServerProcess):
 class PostgresServer(Unprivileged):
     """A PostgreSQL server for tests, which keeps its data when it is restarted."""
 
-    # `settings` are added to its command line.
+    # `settings` are PostgreSQL settings of the form name=value, which are added to the server's command line.
 
     def __init__(self, folder: Path, *settings: str, fsync: bool = False, data: Path | None = None) -> None:
         super().__init__(folder)
@@ -160,7 +162,7 @@ class PostgresServer(Unprivileged):
         shutil.rmtree(self.data)
         prepare("cp", "-a", "--reflink=auto", str(template()), str(self.data))
 
-    # -- signals, which have to reach all processes of the server
+    # PostgreSQL runs as several processes, so the following methods send each Unix signal to all of them.
 
     def family(self) -> list[int]:
         """Return the process ids of the server's main process and its children."""
@@ -209,12 +211,16 @@ class PgBouncer(Unprivileged):
 
     @property
     def bare_url(self) -> str:
-        """The URL of the connection pooler, through which clients may receive no notifications."""
+        """The URL of this PgBouncer without the ``listen_url`` option, which gives a direct address of PostgreSQL for
+        LISTEN. Clients that use this URL may therefore receive no notifications.
+        """
         return f"postgresql://postgres@127.0.0.1:{self.port}/postgres"
 
     @property
     def url(self) -> str:
-        """The URL of the connection pooler, together with a direct connection to the server for notifications."""
+        """The URL for connecting through PgBouncer. Its ``listen_url`` parameter points directly at the PostgreSQL
+        server, for notifications.
+        """
         return f"{self.bare_url}?listen_url={quote(self.server.url, safe='')}"
 
     def argv(self) -> list[str]:

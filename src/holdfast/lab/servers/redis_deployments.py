@@ -116,7 +116,9 @@ class SentinelDeployment(ServerGroup[RedisServer]):
         return f"offset={replication['master_repl_offset']}," in replication.get("slave0", "")
 
     def fails_over(self, before: RedisServer, timeout_s: float = 40) -> None:
-        """Wait until another Redis server has become the primary and accepts writes."""
+        """Wait for a failover: return once a Redis server other than ``before`` has become the
+        primary and accepts writes.
+        """
 
         def took_over() -> bool:
             with contextlib.suppress(redis.RedisError):
@@ -153,7 +155,7 @@ BUS_ABOVE = 10_000
 
 
 def _free_port_pair() -> int:
-    """Return a free port for a Redis cluster node, whose second port is free as well."""
+    """Return a free port for a Redis cluster node, such that the matching cluster bus port is free as well."""
     while True:
         port = free_port()
         with contextlib.suppress(OSError), socket.socket() as probe:
@@ -238,7 +240,9 @@ class RedisCluster(ServerGroup[ClusterNode]):
                 for first, last, primary, *_ in node.ask("CLUSTER", "SLOTS"):
                     if first <= slot <= last:
                         return next(one for one in self.servers if one.port == primary[1])
-        raise AssertionError(f"no reachable node knows the primary of slot {slot}")
+        raise AssertionError(
+            f"no reachable node of the Redis test cluster knows which primary serves the hash slot {slot}"
+        )
 
     def reset(self) -> None:
         """Delete all data, so that another test can use this Redis cluster."""

@@ -26,7 +26,7 @@ class S3Server(ServerProcess):
         return f"http://127.0.0.1:{self.port}"
 
     def new_url(self) -> str:
-        """Return a URL with a folder that no other URL has."""
+        """Return an ``s3://`` URL for a new, unused folder (key prefix) in this test server's bucket."""
         return f"s3://{self.bucket}/{next(self._numbers)}?endpoint={self.endpoint}&region=us-east-1&addressing=path"
 
     def argv(self) -> list[str]:

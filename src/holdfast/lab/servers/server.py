@@ -25,7 +25,8 @@ class NotInstalled(Unsupported, FileNotFoundError):
     """
 
     def __init__(self, program: str, package: str) -> None:
-        # `package` is the name of a Debian package, or a text like "dynalite of npm".
+        # `package` is the name of a Debian package. Other packages are written as "NAME of REGISTRY",
+        # such as "dynalite of npm".
         where = "it is" if " of " in package else "on Debian and Ubuntu it is"
         super().__init__(f"{program} is not installed: {where} in the package {package}")
 
@@ -38,7 +39,7 @@ def programs_folder(engine: str) -> str | None:
     name = f"HOLDFAST_{engine.upper()}_PROGRAMS"
     folder = os.environ.get(name)
     if folder and not Path(folder).is_dir():
-        raise Misuse(f"{name} is {folder}, which is not a folder")
+        raise Misuse(f"the environment variable {name} is {folder}, which is not a folder")
     return folder or None
 
 
@@ -52,7 +53,10 @@ def find_program(engine: str, *names: str, package: str) -> str:
         if found := shutil.which(name, path=folder):
             return found
     if folder:
-        raise Misuse(f"{folder} has no {' or '.join(names)}: see HOLDFAST_{engine.upper()}_PROGRAMS")
+        raise Misuse(
+            f"the folder {folder} has no {' or '.join(names)}: check the environment variable "
+            f"HOLDFAST_{engine.upper()}_PROGRAMS"
+        )
     raise NotInstalled(names[0], package)
 
 
@@ -69,8 +73,8 @@ random.SystemRandom().shuffle(_PORTS)
 
 def free_port() -> int:
     """Return a free local port, a different one at each call."""
-    # The operating system uses other ports for outgoing connections. So a server finds its port still free after a
-    # restart.
+    # The ports come from below the ephemeral range that the operating system uses for outgoing connections, so a
+    # server's port is still free when it restarts.
     while _PORTS:
         port = _PORTS.pop()
         with contextlib.suppress(OSError), socket.socket() as probe:

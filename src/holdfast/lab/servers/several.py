@@ -29,7 +29,7 @@ class ServerGroup(Generic[S]):
                 self.try_again(server)
 
     def try_again(self, server: S) -> None:
-        """Start a server again on another port, since another program uses its port."""
+        """Restart a test server on a different port, after it failed to start because its port was in use."""
         server.kill()
         server.move()
         server.start()
@@ -52,7 +52,7 @@ class ServerGroup(Generic[S]):
 
 
 class EnsembleMember(ServerProcess):
-    """A server that can work alone or as one of several servers with the same data."""
+    """A test server that runs either standalone or as one member of a replicated cluster (an ensemble)."""
 
     def leads(self) -> bool:
         """Return whether this server is the leader of its ensemble."""
@@ -67,7 +67,10 @@ class Ensemble(ServerGroup[M]):
     """Several servers that replicate their data and elect a leader, for tests."""
 
     def try_again(self, server: M) -> None:
-        """Raise an error that contains the log of a server that did not start."""
+        """Handle a ``server`` that failed to start, by raising an error with its log.
+
+        Despite the method's name, a server that belongs to an ensemble is not started again on another port.
+        """
         # Another port would not help, because the other servers expect this server at its port.
         raise RuntimeError(f"a server of the ensemble did not start: {(server.folder / 'log').read_text()[-2000:]}")
 

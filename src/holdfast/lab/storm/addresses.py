@@ -21,9 +21,10 @@ AWS_SCHEMES = ("dynamodb", "s3")
 
 
 def hosts_in(url: str) -> list[Address]:
-    """Return the servers in a URL, or an empty list if proxies cannot be put before them.
+    """Return the server addresses in ``url``, so that a test can put a proxy in front of each.
 
-    That is so with TLS, and if clients also get addresses from elsewhere, such as a Redis cluster's list of nodes.
+    Return an empty list if proxies cannot be used: with TLS, or if clients also learn addresses from elsewhere, such as
+    a Redis cluster's list of nodes.
     """
     scheme, _, rest = url.partition("://")
     if scheme in AWS_SCHEMES:
@@ -63,18 +64,24 @@ def is_local(url: str) -> bool:
 
 
 def _leads_to_other_servers(url: str) -> bool:
-    """Return whether requests may end at servers that a URL does not name."""
+    """Return whether the requests of a client of ``url`` may reach servers that the URL does not list, such
+    as other nodes of a cluster.
+    """
     scheme = url.partition("://")[0]
-    if scheme == "mongodb":  # each member of a replica set tells its clients of the others
+    if scheme == "mongodb":  # MongoDB clients discover the other members of a replica set by themselves.
         return not re.search(r"[?&]directconnection=true(&|$)", url, re.IGNORECASE)
-    # A kubeconfig names the cluster, and an agent of Consul passes requests on.
+    # With Kubernetes, the servers are named in a kubeconfig file. With Consul, the URL names an agent, which forwards
+    # requests to other servers.
     return scheme in ("kubernetes", "consul", "consuls") or scheme.endswith(("+sentinel", "+cluster", "+srv"))
 
 
 def _names_its_hosts(url: str) -> bool:
-    """Return whether clients connect only to the servers that a URL names before its path, and without TLS."""
+    """Return whether the hosts in the host part of ``url`` are the only servers that a client connects to, and the
+    connections do not use TLS.
+    """
     scheme, _, rest = url.partition("://")
-    if scheme in POSTGRES_SCHEMES:  # parameters and environment variables can name servers, too
+    if scheme in POSTGRES_SCHEMES:
+        # With PostgreSQL, servers can also be named in URL parameters and in environment variables.
         from ...engines.postgres.target import Postgres
 
         return [_host(one, 0)[0] for one in _netloc(rest).split(",")] == Postgres(url).hosts

@@ -43,7 +43,8 @@ class MemberProcess:
                 [sys.executable, "-m", self.module],
                 stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, process_group=0,
             )  # fmt: skip
-        # The URL may contain a password, and other users can read the arguments of a process.
+        # Send the options through stdin, not as arguments: the URL among them may contain a password, and other users
+        # can see a process's arguments.
         self.send(json.dumps(options))
         assert self.process.stdout is not None
         os.set_blocking(self.process.stdout.fileno(), False)
@@ -57,7 +58,7 @@ class MemberProcess:
             self.process.stdin.flush()
 
     def has_reported(self, word: str) -> bool:
-        """Return whether the process has printed this word."""
+        """Return whether this child process has printed the status word ``word`` on its stdout so far."""
         assert self.process.stdout is not None
         self._output += self.process.stdout.read() or b""
         return word.encode() in self._output.split()
@@ -101,7 +102,7 @@ class StormCrew:
         self._numbers = itertools.count(1)
 
     def start(self) -> MemberProcess:
-        """Start another process that uses locks."""
+        """Start one more worker process for the fault-injection test, and return it."""
         # Its connections go through proxies, with which the test causes faults. Returns without waiting until the
         # process has connected.
         proxies: list[TcpProxy] = []
@@ -128,7 +129,7 @@ class StormCrew:
         member.end()
 
     def wait_until(self, condition: Callable[[], Any], what: str, patience_s: float = PATIENCE_S) -> None:
-        """Wait until ``condition()`` is true."""
+        """Poll ``condition()`` until it is true, and meanwhile check that the test's processes are still running."""
         # `what` names the condition in error messages. Raises `HoldfastError` if that takes more than `patience_s`
         # seconds, or if one of the processes ends by itself.
         until = now() + patience_s
@@ -137,10 +138,11 @@ class StormCrew:
             for member in self.members:
                 if not member.alive:
                     raise HoldfastError(
-                        f"the member {member.name} ended with exit code {member.process.returncode}: {self.errors()}"
+                        f"the test process {member.name} unexpectedly ended with exit code "
+                        f"{member.process.returncode}: {self.errors()}"
                     )
             if now() > until:
-                raise HoldfastError(f"waited {patience_s:.0f} s in vain until {what}. {self.errors()}")
+                raise HoldfastError(f"timed out after {patience_s:.0f} s of waiting until {what}. {self.errors()}")
             time.sleep(0.05)
 
     def errors(self) -> str:

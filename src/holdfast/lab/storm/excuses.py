@@ -24,7 +24,11 @@ CELL = "cell "
 
 
 def excused(events: Iterable[Event]) -> list[Event]:
-    """Adjust the recorded events of a test, so that effects of injected faults do not look like broken guarantees."""
+    """Return the recorded events of a fault-injection test, adjusted so that the expected effects of its faults are
+    not reported as violations.
+
+    For example, if a process was killed before it could record that its lease had expired, the missing event is added.
+    """
     # The result is sorted by time.
     events = list(events)
     flushes = [event for event in events if _is(event, "flush")]
@@ -39,7 +43,7 @@ def _is(event: Event, kind: str) -> bool:
 
 
 def _run_out(events: list[Event]) -> Iterator[Event]:
-    """Yield an event for each lock whose lease expired before its holder was killed."""
+    """Yield a "lost" event for each recorded lease that had already expired when the test killed its holder."""
     holders, until = Holders(), dict[Name, float]()
     for event in events:
         _, ended = holders.follow(event)
@@ -54,9 +58,11 @@ def _run_out(events: list[Event]) -> Iterator[Event]:
 def surely_waited(
     claim: ClaimView, capacity: int, before: Iterable[ClaimView], after: Iterable[ClaimView], *, fair: bool
 ) -> bool:
-    """Return whether a request that was removed from a lock's queue certainly still waited for the lock."""
-    # `before` and `after` are all entries of the queue before and after the removal.
-    # In a fair queue, any earlier request can block this one. On other engines, only a request that was granted can.
+    """Return whether ``claim``, an entry that a test evicted from a lock's queue, was certainly still waiting
+    rather than holding the lock.
+    """
+    # `before` and `after` are the entries of the lock's queue before and after `claim` was removed. In a fair (FIFO)
+    # queue, any earlier request can block `claim`; otherwise only a request that was granted can.
     ahead = itertools.takewhile(lambda one: one.id != claim.id, before) if fair else before
     still = {one.id for one in after if fair or one.admitted}
     return sum(one.weight for one in ahead if one.id in still and (fair or one.admitted)) + claim.weight > capacity
@@ -64,7 +70,8 @@ def surely_waited(
 
 def _evictions(events: list[Event]) -> Iterator[Event]:
     """Yield an event for each lock that the test has taken away from its holder."""
-    # On a quorum, the token of a lock may still change, so find its holder by the id of the request.
+    # With a quorum of Redis servers, a lease's token can change after it is first issued. So evicted holders are
+    # matched by the id of their lock request, not by token.
     owns: dict[Name, list[Event]] = {}
     ends: dict[Name, float] = {}
     ttl_s = math.inf
@@ -83,7 +90,10 @@ def _evictions(events: list[Event]) -> Iterator[Event]:
 
 
 def _flushed(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
-    """Yield an event for each lock that was lost with the servers' data."""
+    """Yield a synthetic "lost" event for each lock that was held when a test wiped the servers' data.
+
+    ``events`` is the recorded history of the test, and ``flushes`` are the events that record the wipes.
+    """
     for flush in flushes:
         holders, asked = Holders(), set[Name]()
         for event in events:
@@ -102,7 +112,9 @@ def _lost(own: Event, at: float, why: str) -> Event:
 
 
 def _drops(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
-    """Yield an event for each stored value that was lost with the servers' data."""
+    """Yield synthetic "drop" (delete) events for every stored value at each of the ``flushes``, the times when the test
+    wiped the servers' data, so that the checkers expect the loss.
+    """
     for key in _opened(events):
         for number, flush in enumerate(flushes):
             id = f"flush {number} of {key}"
@@ -111,13 +123,18 @@ def _drops(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
 
 
 def _opened(events: list[Event]) -> set[Name]:
-    """Return the names of all stored values that a process wanted to write."""
+    """Return the keys of all stored values that some process tried to open for writing, according
+    to a test's recorded events.
+    """
     return {event["key"] for event in events if event["what"] == "call" and event["op"] == "open"}
 
 
 def _in_epochs(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
-    """Yield the events, with new names for counters and sets after each loss of the servers' data."""
-    # Under a new name, the checkers expect a counter or set to be empty at first.
+    """Yield a test's recorded ``events``, giving each counter and set a new name whenever the servers lost their data.
+    ``flushes`` are the events that record these losses.
+    """
+    # Counters and sets start out empty again after the servers lose their data. Renaming them makes the checkers expect
+    # that, since they treat each new name as a new, empty object.
     opened = _opened(events)
     ends = {event["id"]: event for event in events if event["what"] in OUTCOMES}
     overlap: set[Name] = set()
@@ -135,7 +152,8 @@ def _in_epochs(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
             if first == last:
                 yield {**event, "key": f"{key} ({first})"}
             else:
-                # The operation may have happened before or after the loss of data, so record both possibilities.
+                # The operation overlaps a loss of the servers' data and may have taken effect before or after it, so
+                # emit it once for each possibility.
                 overlap.add(event["id"])
                 for number in range(first, last + 1):
                     yield {**event, "key": f"{key} ({number})", "id": f"{event['id']} ({number})"}

@@ -13,7 +13,9 @@ from .recorder import Recorder
 
 
 class StormMember:
-    """The objects that all threads of a test process share, such as the client."""
+    """The state that all threads of one process in a fault-injection test share, such as its
+    client and its event recorder.
+    """
 
     client: Client
     recorder: Recorder
@@ -41,5 +43,5 @@ class StormMember:
         self.client.close()
 
     def pause(self, most_s: float) -> None:
-        """Sleep for a random time. Return early if the process has to finish."""
+        """Sleep for a random time of up to ``most_s`` seconds. Return early if this test process is told to finish."""
         self.finishing.wait(self.random.uniform(0, most_s))

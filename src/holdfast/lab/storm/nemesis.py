@@ -38,7 +38,7 @@ LAST_BYTES = 8192
 
 
 def holds_something(journal: Path) -> bool:
-    """Return whether a process holds a lock, according to the last events that it has recorded."""
+    """Return whether a test process currently holds a lock, judging by the last events in its log file ``journal``."""
     held: set[str] = set()
     with contextlib.suppress(OSError), journal.open("rb") as file:
         file.seek(max(0, file.seek(0, 2) - LAST_BYTES))
@@ -53,7 +53,9 @@ def holds_something(journal: Path) -> bool:
 
 
 class Nemesis:
-    """Injects random faults, such as killed processes, while a test uses locks."""
+    """The fault injector of a test. It causes random faults, such as killed processes, while the
+    test's processes use locks.
+    """
 
     def __init__(self, plan: StormPlan, crew: StormCrew, client: Client, keys: list[str]) -> None:
         self.plan, self.crew, self.client, self.keys = plan, crew, client, keys
@@ -76,7 +78,7 @@ class Nemesis:
             time.sleep(0.01)
 
     def _inject(self) -> None:
-        """Inject a random fault."""
+        """Inject a randomly chosen fault, such as a killed process, into the running test."""
         faults = self.plan.faults
         (fault,) = self._first[-1:] or self.chance.choices(faults, [FAULTS[name].weight for name in faults])
         away = {name for _, name, _ in self._later}
@@ -92,7 +94,9 @@ class Nemesis:
             self._first.pop()
 
     def _victim(self, free: list[MemberProcess]) -> MemberProcess:
-        """Choose a process for a fault, half of the time one that holds a lock."""
+        """Choose one of the processes in ``free`` as the target of the next injected fault. Half of the time,
+        prefer one that holds a lock.
+        """
         hit = self.chance.random() < HIT_A_HOLDER
         holders = [member for member in free if hit and holds_something(self.crew.folder / f"{member.name}.jsonl")]
         return self.chance.choice(holders or free)
@@ -109,12 +113,13 @@ class Nemesis:
                 step[2]()
 
     def _after(self, delay_s: float, member: MemberProcess, step: Callable[[], None]) -> None:
-        """Plan to end a fault in some seconds."""
+        """Schedule ``step``, which ends a fault of the process ``member``, to be called in ``delay_s`` seconds."""
         self._later.append((now() + delay_s, member.name, step))
 
     def _let_recover(self, member: MemberProcess) -> None:
         """Inject no faults into a process until it has had time to renew its leases."""
-        # A process that is killed too early could not record which locks it lost.
+        # If the process were killed too soon after its last fault, it would have no chance to
+        # record which locks it lost.
         self._recovers_until[member.name] = now() + self.crew.target.expiry_s
 
     def _has_recovered(self, member: MemberProcess) -> bool:
@@ -125,18 +130,24 @@ class Nemesis:
         return self.chance.uniform(0.5, 2.0) * self.crew.target.expiry_s
 
     def _fault(self, kind: str, of: str, **more: Any) -> None:
-        """Record that a fault begins."""
+        """Record in the test's history that a fault of this ``kind`` begins. ``of`` names what it
+        affects, such as a process.
+        """
         self.crew.write("fault", kind=kind, of=of, **more)
 
     def _healed(self, kind: str, member: MemberProcess) -> None:
-        """Record the end of a fault, and give the process time to recover."""
+        """Record in the test's history that a fault of this ``kind`` has ended, and give the
+        affected process time to recover.
+        """
         self.crew.write("healed", kind=kind, of=member.name)
         self._let_recover(member)
 
-    # -- faults of one member's process
+    # The following methods inject faults into a single worker process.
 
     def _kill(self, member: MemberProcess) -> None:
-        """Kill a process, and start a new one some time later."""
+        """Inject a fault: kill the test process ``member``, and schedule the start of a
+        replacement after a random delay.
+        """
         self._fault("kill", member.name)
         self.crew.kill(member)
         self._after(self.chance.uniform(0.1, 3.0), member, lambda: self._replace(member, "kill"))
@@ -147,14 +158,17 @@ class Nemesis:
         self.crew.start()
 
     def _leave(self, member: MemberProcess) -> None:
-        """Let a process release all its locks and end."""
-        # This counts as a fault, because the process may be killed before it has released all locks.
+        """Inject a graceful shutdown: tell the worker process ``member`` to release its locks and exit."""
+        # Even this orderly exit is recorded as a fault, because the process is killed if it takes too long, and
+        # may still hold locks then.
         self._fault("leave", member.name)
         member.send("finish")
         self._after(self.crew.target.expiry_s, member, lambda: self._end_leave(member))
 
     def _end_leave(self, member: MemberProcess) -> None:
-        """Kill the process that should have ended by itself, and start a new one."""
+        """Finish an injected graceful shutdown: kill the worker process if it is still
+        running, and start a replacement.
+        """
         self.crew.kill(member)
         self._replace(member, "leave")
 
@@ -175,7 +189,7 @@ class Nemesis:
         self._fault("step", member.name, by_s=by_s)
         member.send(f"step {by_s}")
 
-    # -- faults of one member's network
+    # The following methods inject faults into the network connections of a single test process.
 
     def _cut(self, member: MemberProcess) -> None:
         """Reset all connections between a process and the servers."""
@@ -201,15 +215,15 @@ class Nemesis:
         self._after(self._fault_length_s(), member, lambda: self._let_flow("slow", member))
 
     def _let_flow(self, kind: str, member: MemberProcess) -> None:
-        """End a fault in the network traffic of a process."""
+        """End an injected network fault of the test process ``member``, so that its traffic flows normally again."""
         for proxy in member.proxies:
             proxy.heal()
         self._healed(kind, member)
 
-    # -- faults of the engine
+    # The following faults affect the lock servers or their data, rather than a single client process.
 
     def _evict(self) -> None:
-        """Remove some requests from the queue of a random lock."""
+        """Inject an eviction: forcibly remove the holders, one waiter, or all clients of a randomly chosen lock."""
         key, whom, at = self.chance.choice(self.keys), self.chance.choice(EVICTED), now()
         kind, _colon, name = key.partition(":")
         chosen: list[FoundClaim] = []

@@ -40,9 +40,9 @@ FAULTS = {
 
 @dataclass(frozen=True, slots=True)
 class StormPlan:
-    """The settings of a test in which processes use locks while faults are injected."""
+    """The settings of a storm: a test in which several processes use locks while random faults are injected."""
 
-    # The test takes `seconds` seconds.
+    # `seconds` is the duration of the whole test.
 
     workloads: tuple[str, ...]
     faults: tuple[str, ...]

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 from .stepping import install
 
-# Other modules import the clock, so replace it before they are imported.
+# Install the test's adjustable clock before importing any other module, because those modules bind the
+# clock functions at import time.
 step_clock = install()
 
 import ctypes
@@ -31,7 +32,9 @@ PR_SET_PDEATHSIG = 1
 
 
 def run(member: StormMember, workloads: Sequence[Workload]) -> None:
-    """Run each part of a test in a thread, and obey commands from stdin."""
+    """Run each workload of a fault-injection test in a thread of its own, and carry out
+    the commands read from stdin.
+    """
     threads = [threading.Thread(target=_repeat, args=(member, workload), daemon=True) for workload in workloads]
     for thread in threads:
         thread.start()
@@ -50,7 +53,7 @@ def run(member: StormMember, workloads: Sequence[Workload]) -> None:
 
 
 def _repeat(member: StormMember, workload: Workload) -> None:
-    """Repeat a part of the test until the process has to finish."""
+    """Run iterations of ``workload`` in a loop until this test process is told to finish, and then clean it up."""
     while not member.finishing.is_set():
         with workload.noted():
             workload.turn()
@@ -66,7 +69,9 @@ def die_with_parent() -> None:
 
 
 def member_of(options: dict[str, Any]) -> tuple[StormMember, list[Workload]]:
-    """Return the objects that all threads of this test process share, and the parts of the test to run."""
+    """Set up one worker process of a fault-injection test from its ``options``. Return the state that its threads
+    share, and the workloads that it has to run.
+    """
     if options.get("rival"):
         from ..rivals.member import RivalCounter, RivalMember
 

@@ -38,8 +38,10 @@ class Recorder:
     def __init__(self, write: Writer) -> None:
         self.write = write
         self.session: Session | None = None
-        self._asks: dict[str, str] = {}  # maps a lock to the id of its unanswered request
-        # Maps a claim's id to the id of the request, and to what the client knows about the claim.
+        # For each lock that is being acquired, this maps its key to the id under which the request was recorded.
+        self._asks: dict[str, str] = {}
+        # This has one item for each held lock. The key is the id of this client's entry in the lock's queue. The value
+        # is the id under which the request was recorded, and the state of that entry.
         self._held: dict[str, tuple[str, ClaimState]] = {}
         self._numbers = itertools.count(1)
 
@@ -61,7 +63,8 @@ class Recorder:
     def __call__(self, event: Event) -> None:
         """Record an event of one of the client's locks. The client calls this for each event."""
         key = event.turnstile.address
-        # Memberships exclude nobody, so they are not recorded.
+        # Group memberships (weight 0) and holdfast's internal locks are not recorded. A membership excludes nobody, so
+        # there is nothing to check.
         if event.turnstile.kind in INTERNAL_KINDS or not event.claim.weight:
             return
         if event.kind == "waiting" and key in self._asks:
@@ -80,14 +83,16 @@ class Recorder:
         self._record_lost(claim_state_of(self.session, lease).claim.id, "released")
 
     def releasing_key(self, key: str) -> None:
-        """Record that this client is about to give up a partition."""
+        """Record in the test's history that this client no longer holds the partition with the address ``key``. Call
+        this just before the partition is given up.
+        """
         for claim_id, (_, claim_state) in list(self._held.items()):
             if claim_state.turnstile.address == key:
                 self._record_lost(claim_id, "released")
 
     def _record_lost(self, claim_id: str, why: str) -> None:
         """Record that this client no longer holds a lock."""
-        # If its lease has expired, the recorded time is the end of the lease.
+        # If the lease has already expired, the event is recorded with the time of expiry instead of the current time.
         if (held := self._held.pop(claim_id, None)) is not None:
             id, claim_state = held
             at = now()
@@ -102,13 +107,13 @@ class Recorder:
             )
 
     def _record_own(self, key: str, event: Event) -> None:
-        """Record that this client has acquired a lock."""
+        """Write an ``own`` event to the test's history, to record that this client has acquired the lock ``key``."""
         assert self.session is not None
         claim_state, at = self.session.claim_states.get(event.claim.id), now()
         if claim_state is None or at >= claim_state.deadline:  # the lease is over already
             self.gave_up(key, "over")
             return
-        if key not in self._asks:  # partitions are assigned without a request, so record one now
+        if key not in self._asks:  # a partition is assigned without being requested, so record a request now
             self.ask(key)
         id = self._asks.pop(key)
         self._held[event.claim.id] = id, claim_state
@@ -119,9 +124,11 @@ class Recorder:
 
     @contextlib.contextmanager
     def call(self, op: str, key: str, **given: Any) -> Generator[dict[str, Any]]:
-        """Record the operation on a stored value that is done in this ``with`` block, and its outcome."""
-        # `op` is the kind of operation, and `key` the value that it uses. The fields that the block adds to the yielded
-        # dictionary are recorded as the result.
+        """Record in the test's history the operation that the ``with`` block performs on the stored
+        value ``key``, and its outcome.
+        """
+        # `op` is the kind of operation, such as "open", and `key` names the stored value. Fields that the block adds to
+        # the yielded dictionary are recorded as the operation's result.
         id = self.new_id()
         result: dict[str, Any] = {"id": id}
         self.write("call", op=op, key=key, id=id, **given)
@@ -130,13 +137,16 @@ class Recorder:
         except HoldfastError as trouble:
             self.write(outcome(op, trouble), id=id, why=type(trouble).__name__)
             raise
-        # After any other error, nothing is recorded, as if the process had died.
+        # This line is reached only on success. An exception other than `HoldfastError` leaves the operation without a
+        # recorded outcome, as if the process had died.
         self.write("done", **result)
 
 
 def outcome(op: str, trouble: HoldfastError) -> str:
-    """Return whether an operation that raised an error was refused, has failed, or may have succeeded."""
-    # `unknown` means that the operation may have succeeded.
+    """Classify the error ``trouble`` that the operation ``op`` raised, so that its outcome can be
+    recorded in a test's history.
+    """
+    # The result is "refused", "failed", or "unknown" if the operation may have succeeded despite the error.
     if isinstance(trouble, StaleToken):
         return "unknown" if trouble.maybe_written else "refused"
     if isinstance(trouble, LeaseLost):

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 
 def install() -> Callable[[float], None]:
-    """Replace `time.time` and `time.time_ns` by a clock that can be set."""
+    """Replace `time.time` and `time.time_ns` with a clock that a test can shift forward or back."""
     # Return the function that sets its offset in seconds.
     real, real_ns = time.time, time.time_ns
     offset_s = 0.0

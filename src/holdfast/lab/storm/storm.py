@@ -40,7 +40,7 @@ CALM_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class CheckedWorkload:
-    """The result of checking one part of a test."""
+    """The verdict of one correctness check on one workload of a fault-injection test."""
 
     workload: str
     verdict: Verdict
@@ -101,9 +101,11 @@ def workload_types(plan: StormPlan) -> list[type[Workload]]:
 def run(
     plan: StormPlan, target: StormTarget, folder: Path, check: Callable[[], None], say: Callable[[str], None]
 ) -> StormOutcome:
-    """Run a test in which processes use locks while faults are injected."""
-    # The results are written to a folder, and returned. `check` is called often, and may raise an exception to end the
-    # test and all its processes. `say` shows a message to the user.
+    """Run one fault-injection test (a "storm"), in which several processes use locks on the servers
+    ``target`` as ``plan`` describes.
+    """
+    # The test's results are returned, and also written to `folder`. The callback `check` is called frequently, and may
+    # raise an exception to abort the test and end all its processes. The callback `say` shows a message to the user.
     raw = folder / "raw"
     options: dict[str, Any] = {
         "namespace": f"holdfast-storm-{os.getpid()}-{plan.seed}",
@@ -157,7 +159,9 @@ def _start(plan: StormPlan, target: StormTarget, kinds: Sequence[type[Workload]]
 
 
 def _finish_calmly(crew: StormCrew, target: StormTarget, say: Callable[[str], None]) -> None:
-    """Let all processes of the test work without faults for a while, and then finish."""
+    """End a fault-injection test: let its worker processes (``crew``) run without faults for a while, then
+    tell them to finish and wait.
+    """
     crew.wait_until(lambda: all(member.has_reported("ready") for member in crew.members), "the newest members run")
     until = now() + target.expiry_s + CALM_S
     crew.wait_until(lambda: now() > until, "the time without faults is over", 2 * target.expiry_s + 60)
@@ -176,7 +180,7 @@ def _record_final_state(
     crew: StormCrew, client: Client, target: StormTarget, kinds: Sequence[type[Workload]], options: dict[str, Any]
 ) -> None:
     """Record which locks are still held after a test, and which values are stored."""
-    # Before that, wait until the locks of dead processes have expired.
+    # First wait until the locks of killed processes have expired.
     until = now() + 1.5 * target.expiry_s + 5
     while (status := _claims(client)) and now() < until:
         crew.check()
@@ -189,7 +193,9 @@ def _record_final_state(
 
 
 def _claims(client: Client) -> dict[str, list[int]]:
-    """Return who holds or wants each lock."""
+    """Return the fencing tokens of all holders and waiters of each lock, keyed by the
+    lock's address (``kind:name``).
+    """
     session = client.session
     found = drive(session.call(session.engine.list("")))
     snapshots = [drive(session.call(session.engine.look(turnstile))) for turnstile in found]
@@ -206,7 +212,11 @@ def _clean(client: Client, kinds: Sequence[type[Workload]], namespace: str, say:
 
 
 def judge(plan: StormPlan, title: str, folder: Path, faults: Counter[str], seconds: float) -> StormOutcome:
-    """Merge the recorded events of all processes into one file, and check the guarantees of the locks."""
+    """Evaluate a finished fault-injection test, and return its outcome.
+
+    The events that all processes recorded in ``folder`` are merged into one file, and checked against
+    the guarantees of the locks.
+    """
     events = history.read(folder / "raw").events
     history.write(folder / "history.jsonl", events)
     judged: list[CheckedWorkload] = []

@@ -31,7 +31,9 @@ TTL_S = 2.0
 
 @dataclass(slots=True)
 class StormTarget:
-    """The servers whose locks a test uses while it injects faults."""
+    """The lock servers that a fault-injection test (a storm) runs against, with their URL
+    and the lease length to use.
+    """
 
     # `servers` lists the servers that were started for the test, and may be killed. The list is empty if the test uses
     # existing servers.
@@ -48,7 +50,9 @@ class StormTarget:
 
     @property
     def hosts(self) -> list[Address]:
-        """The host and port of each server, or an empty list if no proxies can be put in front of the servers."""
+        """The host and port of each lock server under test, for putting fault-injecting proxies in front of them. The
+        list is empty if these servers cannot be proxied.
+        """
         return hosts_in(self.url) if self.url_by_port is None else [("127.0.0.1", self.servers[0].port)]
 
     def through(self, ports: Mapping[Address, int]) -> str:
@@ -57,7 +61,7 @@ class StormTarget:
 
 
 class StormSite(NamedTuple):
-    """A kind of server that tests can start by themselves, such as Redis."""
+    """A kind of lock server, such as Redis, that a fault-injection test (a storm) can start for itself."""
 
     title: str
     serve: Callable[[Path], Any] | None = None
@@ -74,12 +78,12 @@ class StormSite(NamedTuple):
 
 
 def _redis(folder: Path) -> RedisServer:
-    """Return a Redis server that syncs each write to disk."""
+    """Return a Redis test server that keeps its data in ``folder`` and syncs each write to disk."""
     return RedisServer(folder, *SYNCED)
 
 
 def _quorum(folder: Path) -> QuorumServers:
-    """Return three independent Redis servers that sync each write to disk."""
+    """Return three independent Redis servers for testing the quorum engine, each set to sync every write to disk."""
     return QuorumServers(folder, *SYNCED, count=3)
 
 
@@ -113,19 +117,27 @@ def _direct_url(server: Any, ttl_s: float) -> str:
 
 
 def _session_url(server: Any, ttl_s: float) -> str:
-    """Return the URL of a server whose leases depend on a session, with the length of that session."""
+    """Return the URL of ``server`` with the option ``ttl_s`` added. This is for servers whose leases end with the
+    client's session, where the option sets the session's length.
+    """
     return f"{server.url}?ttl_s={ttl_s:g}"
 
 
 def _observed_expiry_s(ttl_s: float) -> float:
-    """Return how long a store without a clock keeps the locks of a dead process at most, in seconds."""
-    # A client that first sees a lease when it is nearly over has to observe it for its whole length.
+    """Return the longest time, in seconds, for which a dead process's lock stays held in a document store
+    that has no clock of its own.
+    """
+    # Without a clock in the store, a client counts a lease's TTL from when it first sees the lease. That may be just
+    # before the lease should expire, so expiry can take twice the TTL.
     return 2 * ttl_s * (1 + DRIFT_SHARE)
 
 
 def _etcd_expiry_s(ttl_s: float) -> float:
-    """Return for how many seconds at most etcd keeps the locks of a dead process."""
-    # etcd's lease is a quarter longer than ``ttl_s``, in whole seconds, and ends up to 0.5 s late.
+    """Return the longest time, in seconds, for which etcd keeps the locks of a dead process whose
+    leases last ``ttl_s`` seconds.
+    """
+    # holdfast asks etcd for a lease of 1.25 times `ttl_s`, rounded up to whole seconds, and etcd may
+    # expire it up to 0.5 s late.
     return 1.25 * ttl_s + 1.5
 
 
@@ -155,11 +167,16 @@ SITES = {
 
 
 def existing_target(url: str, ttl_s: float = TTL_S) -> StormTarget:
-    """Return existing servers for use in a test. Raises an error if their URL is wrong."""
+    """Return a `StormTarget` for running a fault-injection test against servers that are already running at ``url``.
+    Raises an error if the URL is invalid.
+    """
     url = SecretUrl(url)
     capabilities = engine_for(url).capabilities
     if capabilities.scope == "process":
-        raise Misuse("an in-memory engine serves one process only, and a storm has several: choose another engine")
+        raise Misuse(
+            "an in-memory engine serves one process only, but a fault-injection test (a storm) runs several: "
+            "choose another engine"
+        )
     ttl_s = capabilities.ttl_s or max(ttl_s, capabilities.min_ttl_s)
     return StormTarget(str(url), url, ttl_s, SITES[capabilities.engine].expiry_s(ttl_s))
 

@@ -21,9 +21,11 @@ _MORE_THAN_A_NAME = re.compile(rf"\s(?:{NUMBER.pattern}$|(?:weight|zone)=)")
 
 
 def read_data(text: NamedText, data: object, *, exact: bool = False) -> DescribedNodes:
-    """Return the list of servers in parsed data, such as that of a YAML file."""
-    # Beside "nodes", there may be options such as `algorithm` and `hash`. With `exact`, "nodes" is required, and names
-    # may have any characters.
+    """Return the nodes (servers) that a configuration file lists. ``text`` is the file's text, and ``data`` is its
+    content as parsed from TOML, JSON or YAML.
+    """
+    # In addition to the key "nodes", the data may contain options such as `algorithm` and `hash`. If `exact` is true,
+    # "nodes" is required, and node names may contain any characters.
     nodes = NodeList(text, exact=exact)
     fields = as_map(data)
     if fields is not None:
@@ -40,7 +42,7 @@ def read_data(text: NamedText, data: object, *, exact: bool = False) -> Describe
             hint = ": put the names into a table [nodes]" if is_map else _hint(fields)
             text.wrong(None, f'there is no list or table "nodes"{hint}')
         if fields and all(field_name(field) in FIELDS for field in fields):
-            data = [fields]  # a single node
+            data = [fields]  # All keys of the mapping are names of node fields, so it describes a single node.
     _add_all(nodes, data, None)
     return nodes.described()
 
@@ -51,7 +53,8 @@ def as_map(data: object) -> dict[str, Any] | None:
 
 
 def _is_map_of_nodes(fields: dict[str, Any]) -> bool:
-    if "points" in fields or [*fields.values()] == [None]:  # an option, or a list that is empty
+    if "points" in fields or [*fields.values()] == [None]:
+        # These are not nodes: "points" is an option, and a single key without a value is an empty list.
         return False
     if all(field_name(field) in FIELDS for field in fields) or all(map(_is_url, fields.values())):
         return True

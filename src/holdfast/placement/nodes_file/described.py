@@ -46,7 +46,7 @@ _JOINERS = str.maketrans("", "", "\u200c\u200d")
 class DescribedNodes(NamedTuple):
     """The contents of a file that lists servers, with options such as the algorithm that assigns keys to them."""
 
-    # `urls` has the URLs of the nodes that have both a name and a URL.
+    # `urls` maps node names to URLs, for those nodes for which the file gives both.
 
     nodes: dict[str, Node]
     options: dict[str, Any]
@@ -54,9 +54,10 @@ class DescribedNodes(NamedTuple):
 
 
 class NodeList:
-    """Collects the servers in a file, and refuses invalid ones."""
+    """The nodes (servers) read so far from a nodes file. Each one is validated as it is added."""
 
-    # With `exact`, names may have any characters, as in TOML, where they are in quotes.
+    # If `exact` is true, node names may contain any characters. This is for formats such as TOML,
+    # in which names are quoted.
 
     def __init__(self, text: NamedText, *, exact: bool = False) -> None:
         self.text = text
@@ -77,7 +78,8 @@ class NodeList:
         zone_at: Position = None,
     ) -> None:
         """Add a server to the list, with its weight and its zone."""
-        # A `weight` of None stands for an empty cell or value, which is valid only if all nodes have none.
+        # `weight` is None if the file leaves this node's weight blank. That is valid only if no
+        # node in the file has a weight.
         text = self.text
         if not isinstance(name, str):
             text.wrong(at, f"a node's name must be text, not {shown(name)}")
@@ -124,14 +126,19 @@ class NodeList:
             self.text.wrong(at, str(wrong))
 
     def refuse_heading(self, at: Position) -> None:
-        """Raise `Misuse` if the first of several names is probably a heading or a title, and not a node."""
+        """Raise `Misuse` if the first name in a file that lists nodes looks like a column heading or a title rather
+        than a node. ``at`` is the position in the file, for the error message.
+        """
         first, *others = self.nodes or [""]
         if not self.exact and others and self.nodes[first] == Node() and _is_heading(first, others):
             hint = f"remove it, or give the nodes as a table or in TOML if one is called {first}"
             self.text.wrong(at, f"{first!r} looks like the heading of the list: {hint}")
 
     def described(self, options: dict[str, Any] | None = None, at: Position = None) -> DescribedNodes:
-        """Return the collected servers. Raise an error if there are none."""
+        """Return the servers that were read from a nodes file, together with the file's ``options``.
+
+        Raise `Misuse` if there are no servers; the message points to the position ``at`` in the file.
+        """
         if not self.nodes:
             self.text.wrong(at, "there are no nodes")
         if self._blank and self._weighted:
@@ -141,14 +148,19 @@ class NodeList:
 
 
 def describe_template(name: str) -> str:
-    """Return what is wrong with a server name such as ``cache-[1-3]`` or ``$HOST``, or an empty text."""
+    """Return an error text if a server name is an unexpanded template, such as ``cache-[1-3]`` or ``$HOST``.
+    Otherwise return an empty string.
+    """
     if _RANGE.search(name):
         return "stands for several names: write each of them"
     return "has a variable that was not replaced" if _VARIABLE.search(name) else ""
 
 
 def _is_heading(first: str, others: list[str]) -> bool:
-    """Return whether a name is a usual heading, or a word such as ``Production`` above names such as ``db-1``."""
+    """Return whether ``first``, the first line of a list of node names, is a heading rather than a node.
+
+    It is if it is a common column title, or a word such as ``Production`` while the ``others`` look like ``db-1``.
+    """
     if first.casefold() in HEADINGS:
         return True
     is_title = first[0].isupper() or first.rpartition("_")[2] in HEADINGS

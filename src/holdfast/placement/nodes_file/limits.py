@@ -8,8 +8,11 @@ TOO_DEEP = "lists and tables are nested too deeply: nodes files need three level
 
 
 def describe_excess(error: Exception) -> str:
-    """Explain why Python could not parse a file."""
-    # It needs too much memory, is nested too deeply, or has a number that is too long.
+    """Return a message that says which limit of Python a JSON or TOML file exceeded, given the
+    ``error`` that the parser raised.
+    """
+    # The possible reasons are that the file needs too much memory, is nested too deeply, or contains a
+    # number with too many digits.
     if isinstance(error, MemoryError):
         return "there is not enough memory to read this file"
     if isinstance(error, RecursionError):

@@ -25,7 +25,8 @@ _OTHER_FORMAT = re.compile(r"""[<>|;`“”„‘’]|^[{}]|^//|^["']|["':]$|^\[
 
 def read_names(text: NamedText, *, exact: bool = True) -> DescribedNodes:
     """Parse a list of server names such as ``a,b,c``, or ``a=2,b=1`` with weights."""
-    # With `exact`, names may have any characters but commas.
+    # If `exact` is true, a name may contain any character except a comma. Otherwise, names that look
+    # like mistakes are rejected.
     nodes = NodeList(text, exact=exact)
     at = len(text.text) - len(text.text.lstrip())
     weight: str | None = None
@@ -55,7 +56,9 @@ def read_lines(text: NamedText) -> DescribedNodes:
     is_one_line = "\n" not in text.text.strip() and "#" not in text.text
     if "," in text.text and is_one_line and not _WITH_OPTIONS.fullmatch(text.text.strip()):
         numbers = [NUMBER.fullmatch(part.strip()) is not None for part in text.text.strip().strip(",").split(",")]
-        if all(numbers) or not any(numbers):  # else it may be a row of a table
+        if all(numbers) or not any(numbers):
+            # Treat the line as a comma-separated list of nodes only if it is all numbers or all names. A mix, such as
+            # `a,2`, may instead be a table row with one node and its weight.
             return read_names(text, exact=False)
     nodes = NodeList(text)
     title = _TITLE.match(text.text)
@@ -87,7 +90,10 @@ def _check_equals(text: NamedText, name: str, at: int) -> None:
 
 
 def _add_line(nodes: NodeList, words: Sequence[tuple[str, int]]) -> None:
-    """Add the server on a line of the file."""
+    """Parse one line of a nodes file, with a name and an optional weight and zone, and add that node to ``nodes``.
+
+    ``words`` contains the words of the line, each with its position in the file.
+    """
     text, start = nodes.text, words[0][1]
     options: dict[str, tuple[str, int]] = {}
     others: list[tuple[str, int]] = []

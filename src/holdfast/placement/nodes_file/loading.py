@@ -57,7 +57,10 @@ def load(given: Source | Sequence[Source], **options: Any) -> Placement:
 
 
 def describe(given: Source) -> DescribedNodes:
-    """Return the servers and the options in a file or a list of names. Raises `Misuse` if there is a mistake."""
+    """Parse a nodes file, or a list of names such as ``a,b,c``, and return its nodes (servers) and placement options.
+
+    Raises `Misuse` if the input is invalid.
+    """
     return _described(_read(os.fspath(given)), {})
 
 
@@ -72,14 +75,21 @@ def _is_file(source: str) -> bool:
 
 
 def _join(found: Sequence[DescribedNodes], sources: Sequence[Source]) -> DescribedNodes:
-    """Combine the servers from several files. Raises `Misuse` if the files contradict one another."""
+    """Merge the nodes and options that were read from several nodes files. ``sources`` names the
+    files, for error messages.
+
+    Raises `Misuse` if a node is listed twice, or an option has conflicting values.
+    """
     nodes, options, urls = found[0]
     for described, source in zip(found[1:], sources[1:], strict=True):
         if twice := nodes.keys() & described.nodes.keys():
             raise Misuse(f"{_shown(os.fspath(source))}: the node {min(twice)!r} is given twice")
         for option, value in described.options.items():
             if options.setdefault(option, value) != value:
-                raise Misuse(f"{_shown(os.fspath(source))}: {option} is {value} here, and {options[option]} before")
+                raise Misuse(
+                    f"{_shown(os.fspath(source))}: {option} is {value} here, and {options[option]} in an earlier "
+                    "nodes file; the files must agree"
+                )
         nodes, urls = nodes | described.nodes, urls | described.urls
     return DescribedNodes(nodes, options, urls)
 
@@ -93,16 +103,18 @@ def _described(found: DescribedNodes | Placement, wanted: Mapping[str, Any]) -> 
 
 
 def _read(source: str) -> DescribedNodes | Placement:
-    """Read the servers from a file or a list of names."""
+    """Read the nodes (servers) of a placement from ``source``, which is a list of names or the path of a file. The
+    file's format is detected from its contents.
+    """
     if not source.strip():
-        raise Misuse("the list of nodes is empty: a variable may not be set")
+        raise Misuse("the list of nodes is empty, perhaps because a variable is not set")
     if not _is_file(source):
         return read_names(NamedText(_shown(source), source))
     text = read_text(source)
     if _TOML_NODES.search(text.text):
         return _from_data(text, parse_toml(text), exact=True)
     header = find_header(text)
-    # A table with one column in quotes is also valid as JSON Lines.
+    # A table with a single quoted column is also valid JSON Lines, but must be parsed as a table.
     if _JSON.match(text.text) and not (header and text.text.lstrip().startswith('"')):
         return _from_data(text, parse_json(text))
     lines = [line for _, line in islice(text.contents(), SIGNIFICANT_LINES)]

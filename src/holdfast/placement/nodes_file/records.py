@@ -14,14 +14,20 @@ FIELDS = (*NAME_FIELDS, "port", "weight", "zone")
 
 
 def field_name(written: str) -> str:
-    """Return the name of a field in lower case and without differences in spelling that do not count."""
+    """Normalize the name of a column or field in a file that lists nodes: strip surrounding
+    whitespace, and fold its case.
+    """
     return written.strip().casefold()
 
 
 def add_record(
     nodes: NodeList, record: Mapping[str, object], at: Position, find_field: Callable[[str], Position]
 ) -> None:
-    """Add a server from a record with named fields, such as a row of a table."""
+    """Add the server that ``record`` describes to ``nodes``. The record is one item with named fields from a file that
+    lists servers, such as a table row or a JSON object.
+
+    ``at`` is its position in the file, and ``find_field`` returns the position of a field, for error messages.
+    """
     fields: dict[str, object] = {}
     for written, value in record.items():
         field = field_name(written)

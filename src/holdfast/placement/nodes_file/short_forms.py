@@ -16,16 +16,17 @@ _EQUALS = re.compile(rf"([^=\s]+)=({NUMBER.pattern})")
 
 
 def split_weight(text: str) -> tuple[str, str | None]:
-    """Split a text such as ``a=2`` into the name and the weight of a server. Without a weight, it is None.
+    """Split a text such as ``a=2`` into the name and the weight of a server. The weight is None if the text has none.
 
-    The forms are ``HOST:PORT:WEIGHT NAME`` of twemproxy, where the name may be missing, ``HOST:PORT WEIGHT`` of
-    memcached's clients, and ``NAME=WEIGHT``.
+    The accepted forms are ``NAME=WEIGHT``, twemproxy's ``HOST:PORT:WEIGHT NAME`` (the name is optional), and
+    ``HOST:PORT WEIGHT`` as memcached clients write it.
     """
     if found := _TWEMPROXY.fullmatch(text):
         return found[4] or found[1], found[2]
     if found := _MEMCACHED.fullmatch(text):
         return found[1], found[2]
-    # The URL of a node may have options, and perhaps a name before it.
+    # Do not parse a URL as NAME=WEIGHT. An "=" in such a text is part of the URL's query
+    # string, or of the form NAME=URL.
     if "://" not in text and (found := _EQUALS.fullmatch(text)):
         return found[1], found[2]
     return text, None

@@ -34,14 +34,16 @@ _THOUSANDS = re.compile(r"[1-9]\d{0,2}[.,]\d{3}")
 
 
 class Header(NamedTuple):
-    """Where the header of a table begins in a text, and what separates its cells."""
+    """The header line of a CSV-like table: its offset in the text, and the column separator (None for whitespace)."""
 
     at: int
     separator: str | None
 
 
 def find_header(text: NamedText) -> Header | None:
-    """Return the header of the table in a text, or None if there is no table."""
+    """Find the header row of a table of nodes, such as a CSV file, in ``text``. Return its position and column
+    separator, or None if the text has no such table.
+    """
     at = 0
     for line in islice(text.lines(), HEADER_LINES):
         if field_name(line).strip('"') in ONLY_COLUMN:
@@ -52,7 +54,8 @@ def find_header(text: NamedText) -> Header | None:
                 continue
             cells = [field_name(cell) for cell in _cells(line, separator)]
             known = [cell for cell in cells if cell in FIELDS]
-            # With spaces or an unusual separator, all words must be known, since the line may be a title or a node.
+            # A line that is split at spaces or at an unusual separator may be a title or a node, so accept it as the
+            # header only if every word is a known column name.
             if known and len(cells) > 1 and (separator in SEPARATORS or len(known) == len(cells)):
                 return Header(at, separator)
         at += len(line) + 1
@@ -76,7 +79,8 @@ def read_table(text: NamedText, header: Header) -> DescribedNodes:
                 f"the column {name!r} {what}; nodes have name, weight and zone: rename the column or remove it",
             )
     for at, cells in rows:
-        if [*map(field_name, cells)] == fields or not any(cells):  # joined files repeat the header
+        if [*map(field_name, cells)] == fields or not any(cells):
+            # Skip empty rows, and the repeated headers of concatenated files.
             continue
         if len(cells) == 1 < len(names) or len(cells) > len(names):
             text.wrong(at, f"this row has {len(cells)} cells, but the header has {len(names)}")
@@ -93,13 +97,16 @@ def read_table(text: NamedText, header: Header) -> DescribedNodes:
 
 
 def _check_above(text: NamedText, header: Header, columns: int) -> None:
-    """Raise `Misuse` if a line above the header may be a node, and not a title."""
+    """Check the lines above the header row in a table of nodes, such as a CSV file. Raise `Misuse` if one of them looks
+    like a node's row rather than a title.
+    """
     above = text.text[: header.at].split("\n")[:-1]
     is_apart = bool(above) and not above[-1].strip('" ')
     at = 0
     for line in above:
         filled = [cell for cell in _cells(line, header.separator) if cell.strip()]
-        # With one column, only a capital letter and an empty row tell a title from a node.
+        # In a table with one column, a title looks just like a node's name. There, a line counts as a title only if it
+        # starts with a capital letter and an empty row precedes the header.
         is_title = line.startswith(("#", "sep=")) or (columns == 1 and is_apart and line.lstrip('"')[:1].isupper())
         if len(filled) == columns and not is_title:
             text.wrong(at, "this row is above the header of the table: remove it, or put it below if it is a node")
@@ -124,7 +131,9 @@ def _check_row(text: NamedText, at: int, record: dict[str, object], separator: s
 
 
 def _rows(text: NamedText, header: Header) -> Iterator[tuple[int, list[str]]]:
-    """Yield the cells of each row of a table."""
+    """Yield the position in ``text`` and the fields of each row of a CSV-like table, beginning with its header.
+    Comments and ruling lines are skipped.
+    """
     at = header.at
     lines = text.lines(at)
     used = 0
@@ -154,7 +163,7 @@ def _rows(text: NamedText, header: Header) -> Iterator[tuple[int, list[str]]]:
 
 
 def _cells(line: str, separator: str | None) -> list[str]:
-    """Return the cells of a single line."""
+    """Split one line of a CSV-like table into its fields. If ``separator`` is None, split at whitespace."""
     if separator is None:
         return line.split()
     try:

@@ -41,8 +41,8 @@ class NamedText:
         self.text = text
 
     def wrong(self, at: Position, what: str) -> NoReturn:
-        """Raise `Misuse` for a mistake in the file, with the line and the column."""
-        # The message has the line and the column of the mistake.
+        """Raise `Misuse` with the message ``what``, for a mistake at the position ``at`` of this file."""
+        # `at` is the offset of the mistake in the text, a function that returns it, or None if it is unknown.
         at = at() if callable(at) else at
         if at is None:
             raise Misuse(f"{self.name}: {what}")
@@ -50,11 +50,14 @@ class NamedText:
         raise Misuse(f"{self.name}:{line}:{column}: {what}")
 
     def wrong_syntax(self, at: int | None, what: str, allowed: str = "\t") -> NoReturn:
-        """Raise `Misuse` for a syntax error in the file."""
-        # `allowed` has the invisible characters that are valid in this format.
+        """Raise `Misuse` with the message ``what`` for a syntax error at offset ``at`` of this file's text.
+
+        If there is an invisible character near that position, the message mentions it.
+        """
+        # The characters in `allowed` are valid in the file's format, so they are not reported as invisible characters.
         hint = ""
         if at is not None:
-            # A parser may notice only on the next line what is wrong.
+            # A parser may report an error one line too late, so search the previous line for invisible characters, too.
             start = self.text.rfind("\n", 0, max(self.text.rfind("\n", 0, at), 0)) + 1
             lines = self.text[start:at] + self.text[at:].partition("\n")[0]
             odd = next((char for char in lines if not char.isprintable() and char not in "\n" + allowed), None)
@@ -62,21 +65,27 @@ class NamedText:
         self.wrong(at, what + hint)
 
     def find_key(self, key: str, after: Position = None) -> int | None:
-        """Return the index of a key in a JSON, YAML or TOML text, or None."""
+        """Return the character offset at which ``key`` appears as a mapping key in this JSON,
+        YAML or TOML text, or None.
+
+        If ``after`` is given, the search starts after that position.
+        """
         after = after() if callable(after) else after
         return self.find(key, 0 if after is None else after + 1, behind=r"""(?=["']?[ \t]*(?:[=.\]]|:(?!\d)))""")
 
     def find(self, word: str, start: int | None = 0, nth: int = 0, behind: str = "") -> int | None:
-        """Return the index of a word in the text, or None. Comments are ignored."""
-        # `nth` is 0 for the first occurrence. `behind` is a regular expression for what must follow the word.
-        # Search the text, because the parsers of JSON and TOML do not report where a value is.
+        """Return the offset of the ``nth`` occurrence of a whole word in the file's text, searching from ``start``, or
+        None if there is none. Comments are skipped.
+        """
+        # `nth` counts from 0. `behind` is a regular expression for what must follow the word. This search is needed to
+        # give positions in error messages, because the JSON and TOML parsers do not report where a value is.
         masked = re.sub(r"(?m)(?<!\S)#.*$", lambda found: " " * len(found[0]), self.text)
         pattern = rf"(?<![\w-]){re.escape(word)}(?![\w-])" if word else "\"\"|''"
         found = list(re.compile(pattern + behind).finditer(masked, start or 0))
         return found[nth].start() if nth < len(found) else None
 
     def lines(self, at: int = 0) -> Iterator[str]:
-        """Yield the lines of the text, without their newlines."""
+        """Yield the lines of the file without their newlines, starting at the character offset ``at``."""
         while at <= len(self.text):
             end = self.text.find("\n", at)
             end = len(self.text) if end < 0 else end
@@ -106,7 +115,10 @@ def read_text(path: str) -> NamedText:
         with open(path, "rb") as file:
             data = file.read(MAX_BYTES + 1)
     except FileNotFoundError:
-        raise Misuse(f"{path}: there is no such file (names are given as a,b,c; one alone as {path},)") from None
+        raise Misuse(
+            f"{path}: there is no such file; if you meant node names, separate them with commas, as in a,b,c "
+            f"(a single name needs a trailing comma: {path},)"
+        ) from None
     except OSError as error:
         raise Misuse(f"{path}: {error.strerror}") from None
     if len(data) > MAX_BYTES:
@@ -121,6 +133,7 @@ def read_text(path: str) -> NamedText:
         before.wrong(len(before.text), "this is not UTF-8 from here on: save the file in the encoding UTF-8")
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     if fenced := _FENCE.fullmatch(text):
-        # The text was copied with the marks of a code block in Markdown. The empty line keeps the numbers of lines.
+        # The text was pasted together with its Markdown code fence. Replace the opening fence by an empty line, so that
+        # line numbers stay correct.
         text = "\n" + fenced[1]
     return NamedText(path, text)

@@ -23,7 +23,8 @@ _PLACE = re.compile(r" \(at (?:line (\d+), column (\d+)|end of document)\)$")
 def parse_toml(text: NamedText) -> dict[str, Any]:
     """Parse a text in TOML."""
     for key in _KEY.finditer(text.text):
-        # Refuse long keys, because tomllib needs hours for a key with a million parts.
+        # Reject dotted keys (a.b.c…) with too many parts, because tomllib takes hours to parse
+        # a key with a million parts.
         if len(key[0]) > MAX_KEY_PARTS and key[0].count(".") >= MAX_KEY_PARTS:
             text.wrong(key.start(), TOO_DEEP)
     try:

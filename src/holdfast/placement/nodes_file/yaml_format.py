@@ -18,9 +18,10 @@ _EMPTY = ("", "~", "null", "Null", "NULL")
 
 
 def parse_yaml(text: NamedText) -> Any:
-    """Parse a text in YAML, in which all names and numbers are texts.
+    """Parse a YAML file that lists servers, reading scalars as strings instead of guessing their types.
 
-    So ``no`` and ``1e3`` can be names. Only weights and the options beside "nodes" become numbers.
+    This allows server names such as ``no`` and ``1e3``. Only weights, and the top-level options other than
+    "nodes", are converted to numbers.
     """
     try:
         yaml: Any = import_module("yaml")
@@ -44,7 +45,7 @@ def parse_yaml(text: NamedText) -> Any:
 
 
 def _whole(value: object) -> object:
-    """Return a text of digits as a number, and any other value unchanged."""
+    """Convert a string of digits to an integer. Return any other value unchanged."""
     return int(value) if isinstance(value, str) and re.fullmatch(r"\d{1,18}", value) else value
 
 

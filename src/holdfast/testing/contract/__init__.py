@@ -28,7 +28,9 @@ from .turnstiles import *  # noqa: E402, F403
 
 @pytest.fixture(params=["blocking", "asyncio"])
 def seats(request: pytest.FixtureRequest, store: DocumentStore) -> Iterator[Callable[..., Seat]]:
-    """Return a function that makes clients of the store under test. Its argument is a namespace."""
+    """Provide a fixture function that takes a namespace and returns a new `Seat` (a test client) for the document store
+    under test. The clients are closed after the test.
+    """
     loop = Loop() if request.param == "asyncio" else None
     made: list[Seat] = []
 
@@ -45,5 +47,5 @@ def seats(request: pytest.FixtureRequest, store: DocumentStore) -> Iterator[Call
 
 @pytest.fixture
 def seat(seats: Callable[..., Seat]) -> Seat:
-    """Return one client of the store under test."""
+    """Provide a `Seat` (a test client of the store under test), as a pytest fixture."""
     return seats()

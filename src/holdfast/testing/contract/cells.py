@@ -26,7 +26,7 @@ def test_a_new_cell_is_empty_and_keeps_what_is_put(seat: Seat) -> None:
 
 def test_an_older_token_is_refused_from_the_opening_on(seat: Seat) -> None:
     old = seat.open("c", fence(5))
-    new = seat.open("c", fence(6))  # has not written yet
+    new = seat.open("c", fence(6))  # the new holder opens the cell, but does not write yet
     late = seat.put("c", fence(5), old.version, "1", b"late")
     assert (late.accepted, late.token) == (False, 6)
     assert not seat.open("c", fence(5, opening=2)).accepted
@@ -53,7 +53,8 @@ def test_a_resent_open_answers_as_before_and_a_late_one_changes_nothing(seat: Se
     first = seat.open("c", fence(5))
     assert seat.open("c", fence(5)) == first
     second = seat.open("c", fence(5, opening=2))
-    assert not seat.open("c", fence(5)).accepted  # a late duplicate of the first
+    # This repeats the first open request, as a delayed duplicate would, and must be refused.
+    assert not seat.open("c", fence(5)).accepted
     assert seat.put("c", fence(5, opening=2), second.version, "1", b"x").accepted
 
 
@@ -73,7 +74,8 @@ def test_a_resent_put_answers_as_before_and_lands_once(seat: Seat) -> None:
     again = seat.put("c", fence(5), opened.version, "op", b"1", changes)
     assert (again.accepted, again.version, again.applied) == (True, put.version, (True,))
     after = seat.put("c", fence(5), put.version, "next", b"2")
-    assert not seat.put("c", fence(5), opened.version, "op", b"1", changes).accepted  # late, over a newer one
+    # Resending the first write is refused now, because a newer write has followed it.
+    assert not seat.put("c", fence(5), opened.version, "op", b"1", changes).accepted
     assert seat.read("c").value == b"2"
     assert seat.read("c").version == after.version
 

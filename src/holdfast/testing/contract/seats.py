@@ -55,24 +55,28 @@ class Loop:
         self.thread.start()
 
     async def link(self, engine: Engine) -> Any:
-        """Return new connections to an engine, for this loop."""
+        """Create and return an asyncio link (a client's set of connections) to ``engine``,
+        from within this event loop.
+        """
         return engine.async_link()
 
     def run(self, task: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine on the loop, and return its result."""
+        """Run the coroutine ``task`` on this object's event loop, which runs in another thread. Wait for
+        it, and return its result.
+        """
         return asyncio.run_coroutine_threadsafe(task, self.loop).result(2 * CALL_S)
 
     def close(self) -> None:
-        """Stop the loop and its thread."""
+        """Stop and close the event loop, and wait for the thread that runs it to end."""
         self.loop.call_soon_threadsafe(self.loop.stop)
         self.thread.join()
         self.loop.close()
 
 
 class Seat:
-    """One client of the engine under test, and the notifications that it has received.
+    """A test client of the engine under test, which records the notifications that it receives.
 
-    ``loop`` runs its asyncio connections. Without a loop, it has blocking ones.
+    With ``loop``, it uses asyncio connections that run on that event loop. Otherwise it uses blocking connections.
     """
 
     def __init__(self, engine: Engine, loop: Loop | None = None) -> None:
@@ -106,7 +110,7 @@ class Seat:
     def close(self) -> None:
         self._do(self.link.close())
 
-    # -- the contract in a test's words
+    # The following methods wrap the engine's operations in a short form that is convenient in tests.
 
     def claim(self, id: str, weight: int = 1, ttl_s: float = 30.0, owner: str = "me", payload: bytes = b"") -> Claim:
         return Claim(id, weight, ttl_s, self.link.inbox, owner, payload)
@@ -141,7 +145,7 @@ class Seat:
         return self.call(self.engine.list(prefix))
 
     def pages(self, prefix: str = "") -> Iterator[Page]:
-        """One after the other."""
+        """Yield each page of the engine's listing of the locks and other queues that match ``prefix``."""
         page = self.call(self.engine.page(prefix))
         yield page
         while page.next:
@@ -169,7 +173,12 @@ class Seat:
         eventually(lambda: Signal(kind, key) in self.signals, what=f"no {kind} {key} among {self.signals}")
 
     def is_admitted_and_knows_that_it_is_wanted(self, turnstile: Turnstile, id: str) -> bool:
-        """Whoever goes on when it hears ADMITTED must already know, without asking."""
+        """Wait until the lock request ``id`` is granted, and return whether this client knows by then that
+        others are waiting for the lock.
+
+        The WANTED notification must arrive before ADMITTED, because a client proceeds on ADMITTED without asking the
+        server. For the engines in `LEARNS_LATE`, the reply to a renewal is checked instead.
+        """
         self.hears(ADMITTED, id)
         if self.engine.capabilities.engine in LEARNS_LATE:
             return self.renew(turnstile, id).wanted

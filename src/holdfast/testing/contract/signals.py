@@ -43,7 +43,7 @@ def test_a_holder_that_was_renewed_is_told_at_once_of_who_comes_later(seats: Cal
     for nowait in (True, False):
         holder.enter(MUTEX, f"a{nowait}")
         holder.renew(MUTEX, f"a{nowait}")
-        other.leave(MUTEX, "stranger")  # a change that concerns nobody
+        other.leave(MUTEX, "stranger")  # Releasing a lock request that does not exist must not notify the holder.
         for _ in range(2):
             assert [claim.id for claim in holder.look(MUTEX).claims] == [f"a{nowait}"]
         assert Signal(WANTED, f"a{nowait}") not in holder.signals
@@ -97,7 +97,9 @@ def test_who_takes_over_from_the_dead_while_others_wait_is_wanted_too(seats: Cal
         holder.enter(place, holder.claim("a", ttl_s=1.0))
         successor.enter(place, f"b{number}")
         last.enter(place, "c")
-        if last.admitted(place) == ["a"]:  # else its time was over before both waited, as on a busy machine
+        if last.admitted(place) == ["a"]:
+            # On a busy machine, the 1 s lease of "a" may expire before both other clients have queued. Then
+            # try again with a new lock.
             break
         number += 1
         place = Turnstile("lock", f"left {number}", 1)
@@ -112,7 +114,7 @@ def test_who_waited_and_went_makes_nobody_wanted_who_is_admitted_later(seats: Ca
     holder.enter(MUTEX, "a")
     successor.enter(MUTEX, "b")
     last.enter(MUTEX, "c")
-    last.leave(MUTEX, "c")  # it waited long enough
+    last.leave(MUTEX, "c")  # this client gives up waiting before the lock becomes free
     holder.leave(MUTEX, "a")
     successor.hears(ADMITTED, "b")
     assert not successor.renew(MUTEX, "b").wanted
@@ -164,7 +166,7 @@ def test_room_that_one_ahead_takes_is_not_promised_to_the_next_as_well(seats: Ca
     holders.leave(THREE, "b")
     waiters.hears(ADMITTED, "c")
     holders.leave(MUTEX, "e")
-    waiters.hears(ADMITTED, "f")  # and with it all that was said before
+    waiters.hears(ADMITTED, "f")  # Notifications arrive in order, so once this one is here, all earlier ones are, too.
     assert Signal(ADMITTED, "d") not in waiters.signals
     holders.leave(THREE, "a")
     waiters.hears(ADMITTED, "d")
@@ -173,7 +175,11 @@ def test_room_that_one_ahead_takes_is_not_promised_to_the_next_as_well(seats: Ca
 @pytest.mark.queue
 @pytest.mark.parametrize("leaves", [True, False], ids=["holder leaves", "holder is evicted"])
 def test_a_waiter_that_was_evicted_is_not_told_of_a_turn(seats: Callable[..., Seat], leaves: bool) -> None:
-    """Others were admitted instead: two would hold. The holder has waited itself, as one of a busy lock has."""
+    """Check that an evicted waiter is not told that it has the lock. Another client got the lock instead, so
+    there would be two holders.
+
+    The holder in this test first has to wait for the lock itself, as is usual for a busy lock.
+    """
     operator, holder, evicted, successor = seats(), seats(), seats(), seats()
     for one in (holder, evicted, successor):
         one.listen()
@@ -191,13 +197,17 @@ def test_a_waiter_that_was_evicted_is_not_told_of_a_turn(seats: Callable[..., Se
         evict(operator, "a")
     successor.hears(ADMITTED, "c")
     operator.leave(THREE, "e")
-    evicted.hears(ADMITTED, "f")  # and with it all that was said before
+    evicted.hears(ADMITTED, "f")  # notifications arrive in order, so all earlier ones are in too
     assert Signal(ADMITTED, "b") not in evicted.signals
     assert evicted.state(MUTEX, "b") is State.GONE
 
 
 def evict(operator: Seat, id: str) -> None:
-    """As `holdfast evict` does."""
+    """Evict the lock request ``id`` from the test lock's queue, as the command `holdfast evict` does.
+
+    The client ``operator`` deletes the request, and then leaves a tombstone so that a delayed copy
+    cannot join the queue again.
+    """
     assert operator.leave(MUTEX, id)
     assert not operator.leave(MUTEX, id, tombstone=True)
 
@@ -230,13 +240,14 @@ def test_changes_are_announced_to_watchers_only(seats: Callable[..., Seat]) -> N
     watcher.watch(GROUP)
     member.enter(GROUP, member.claim("a", 0))
     watcher.hears(CHANGED, GROUP.address)
-    watcher.look(GROUP)  # as who watches does: what has changed by then is not told once more
+    # A real watcher reads the queue after each notification. Changes made before that read are not reported again.
+    watcher.look(GROUP)
     watcher.signals.clear()
     member.leave(GROUP, "a")
     watcher.hears(CHANGED, GROUP.address)
     watcher.unwatch(GROUP)
     watcher.signals.clear()
     member.enter(GROUP, member.claim("b", 0))
-    member.enter(MUTEX, "m")  # announces nothing
+    member.enter(MUTEX, "m")  # Joining a lock's queue, unlike a group, sends no notification of a change.
     assert member.admitted(GROUP) == ["b"]
     assert not [signal for signal in watcher.signals + other.signals if signal.kind == CHANGED]

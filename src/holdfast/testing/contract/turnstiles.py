@@ -18,7 +18,8 @@ RW = Turnstile("rwlock", "rw", UNBOUNDED)
 GROUP = Turnstile("group", "g", UNBOUNDED, announces=True)
 
 
-# -- the rule
+# The following tests check that clients get a lock or semaphore in order of arrival, as long as the permits that they
+# ask for add up to no more than its capacity.
 
 
 @pytest.mark.queue
@@ -92,7 +93,7 @@ def test_another_capacity_is_misuse_while_somebody_is_there(seat: Seat) -> None:
     assert seat.enter(four, "b").state is State.ADMITTED
 
 
-# -- a semaphore whose size changes while it is in use
+# The following tests cover a semaphore whose size changes while it is in use.
 
 
 @pytest.mark.queue
@@ -120,7 +121,8 @@ def test_a_semaphore_shrinks_as_claims_leave(seat: Seat) -> None:
 def test_a_larger_size_lets_nobody_pass_a_waiting_claim_with_a_smaller_one(seat: Seat) -> None:
     for id in "abc":
         seat.enter(TWO, id)
-    assert seat.enter(FOUR, "d", nowait=True).state is State.BUSY  # it would fit, but c came first
+    # There is room for "d" at capacity 4, but it must not overtake "c", which is still waiting.
+    assert seat.enter(FOUR, "d", nowait=True).state is State.BUSY
     assert seat.enter(FOUR, "e").state is State.WAITING
     assert (seat.admitted(TWO), seat.waiting(TWO)) == (list("ab"), list("ce"))
     assert [seat.state(TWO, "c"), seat.state(FOUR, "e")] == [State.WAITING] * 2
@@ -149,14 +151,16 @@ def test_waiting_claims_are_told_when_their_size_lets_them_in(seats: Callable[..
     holder.enter(TWO, "b")
     smaller.enter(TWO, "c")
     larger.enter(FOUR, "d")
-    larger.renew(FOUR, larger.claim("d"))  # as a client does that began to listen while it waited
+    # Renew the waiting request, as a real client does if it subscribed to notifications only after it began to wait.
+    larger.renew(FOUR, larger.claim("d"))
     (smaller if leaves == "c" else holder).leave(TWO, leaves)
     larger.hears(ADMITTED, "d")
     if leaves != "c":
         smaller.hears(ADMITTED, "c")
 
 
-# -- idempotence, tombstones
+# The following tests check that repeated requests are harmless, and that a delayed request cannot
+# bring back a released lock.
 
 
 @pytest.mark.queue
@@ -178,11 +182,12 @@ def test_a_leave_that_buries_answers_the_same_again(seat: Seat) -> None:
 
 
 def test_an_enter_that_arrives_after_its_leave_leaves_no_orphan(seat: Seat) -> None:
-    assert not seat.leave(MUTEX, "late")  # cancelled before its enter arrived
+    assert not seat.leave(MUTEX, "late")  # The client cancels its request before the engine has received it.
     assert seat.enter(MUTEX, "late").state is State.TOMBSTONED
     seat.enter(MUTEX, "a")
     seat.leave(MUTEX, "a", tombstone=True)
-    assert seat.enter(MUTEX, "a").state is State.TOMBSTONED  # a late duplicate
+    # A delayed duplicate of the first `enter` must not rejoin the queue.
+    assert seat.enter(MUTEX, "a").state is State.TOMBSTONED
     assert seat.enter(MUTEX, "a", nowait=True).state is State.TOMBSTONED
     assert seat.look(MUTEX).claims == ()
 
@@ -217,7 +222,7 @@ def test_any_number_of_weightless_claims_fits_beside_the_others(seat: Seat) -> N
     assert seat.enter(THREE, seat.claim("late", 1)).state is State.WAITING
 
 
-# -- leases
+# The following tests cover the expiry and renewal of leases.
 
 
 @pytest.mark.own_ttl
@@ -295,7 +300,7 @@ def test_others_are_told_to_look_when_the_one_just_ahead_would_be_gone(seat: Sea
     assert 0 < seat.renew(MUTEX, seat.claim("c", ttl_s=200.0)).check_in_s < 60.0
 
 
-# -- looking
+# The following tests check the operations that inspect queues without changing them.
 
 
 @pytest.mark.queue

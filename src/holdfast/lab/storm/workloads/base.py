@@ -15,9 +15,10 @@ WAIT_S = 20.0
 
 
 class Workload:
-    """A part of a test that processes repeat, such as incrementing a counter."""
+    """An activity that each process of a fault-injection test repeats in a loop, such as incrementing a counter."""
 
-    # Creating an instance does no I/O, but raises `Unsupported` if the engine lacks a feature that the workload needs.
+    # The constructor does no I/O. It raises `Unsupported` if the engine under test lacks a
+    # feature that this workload needs.
 
     name: ClassVar[str]
     """The name that users give on the command line."""
@@ -46,29 +47,30 @@ class Workload:
         self.prepare(member.client)
 
     def prepare(self, client: Client) -> None:
-        """Create the locks and other objects that this part of the test needs."""
+        """Create the locks and other objects that this workload uses during the fault-injection test."""
 
     def turn(self) -> None:
-        """Do the work of this part of the test once."""
+        """Run one iteration of this test workload, such as one increment of a counter."""
         raise NotImplementedError
 
     def end(self) -> None:
-        """Close everything that this part of the test has opened."""
+        """Close everything that this test workload has opened. Called after its last iteration."""
 
     @classmethod
     def owns(cls, key: str) -> bool:
-        """Return whether this part of the test uses the lock or stored value called ``key``."""
-        # A lock alone cannot prevent lost updates, so values in plain files are checked elsewhere.
+        """Return whether the lock or stored value named ``key`` belongs to this test workload."""
+        # Some workloads also keep a value in a plain file, without fencing. Such values are excluded here and checked
+        # separately, because a lock alone cannot prevent lost updates to them.
         return key in cls.turnstiles or bool(cls.fenced and key.startswith(cls.fenced))
 
     @classmethod
     def finals(cls, client: Client, options: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        """Yield an event for each value that is stored at the end of the test."""
+        """Yield the values that this workload has left stored at the end of a test, each as an event to be recorded."""
         yield from ()
 
     @contextlib.contextmanager
     def noted(self) -> Generator[None]:
-        """Record an error of the ``with`` block, and continue after the block."""
+        """Suppress any `HoldfastError` raised in the ``with`` block, and record it as a note in the test's history."""
         try:
             yield
         except HoldfastError as trouble:
@@ -76,7 +78,9 @@ class Workload:
 
     @contextlib.contextmanager
     def holding(self, key: str, take: Callable[[], Lease], weight: int = 1) -> Generator[Lease | None]:
-        """Hold a lock during the ``with`` block, and record when it was held."""
+        """Acquire the lock ``key`` by calling ``take``, hold it during the ``with`` block, and record in the
+        test's history when it was held.
+        """
         # Yields the lease, or None if the lock could not be acquired. `weight` is how much of the lock's capacity is
         # requested, such as two permits of a semaphore.
         self.recorder.ask(key, weight)

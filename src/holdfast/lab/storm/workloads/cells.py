@@ -24,8 +24,8 @@ MOST_PUTS = 3
 class CellWorkload(Workload):
     """A test in which processes write a stored value that only the latest holder of a lock may change."""
 
-    # A cell is a stored value that only the latest holder of a lock may change. Former holders sometimes try to change
-    # it, too.
+    # The value is stored in a holdfast cell. Processes sometimes also try to change it after their lease has ended, to
+    # test that such writes are refused.
 
     name = "cells"
     title = "open, write and read a cell, sometimes after the lease has ended"
@@ -58,16 +58,19 @@ class CellWorkload(Workload):
         self.member.pause(WORK_S)
 
     def _read(self) -> None:
-        """Read the stored value without holding the lock, and record the answer."""
+        """Read the test's shared value without holding its lock, and record the result in the test's history."""
         with self.recorder.call("read", KEY) as done:
             found = self.cell.read([])
             done["value"] = _text(found.value)
-            # On a quorum, the version that was read may be outdated, so it is not recorded.
+            # With the quorum engine (several independent Redis servers), a read may return an outdated version number,
+            # so the version is not recorded.
             if self.client.capabilities.engine != "quorum":
                 done["version"] = found.version
 
     def _write_some(self, lease: Lease) -> None:
-        """Write a few values as the present holder of the lock."""
+        """Open the test's cell (a stored value) under ``lease``, and write to it a random number of
+        times, recording each operation.
+        """
         self.former = claim_state = claim_state_of(self.client.session, lease)
         with self.recorder.call("open", KEY, **_opening_fields(claim_state)) as done:
             opened = self.cell.open(lease)
@@ -78,20 +81,26 @@ class CellWorkload(Workload):
             self._put(opened, done["id"])
 
     def _open_late(self, former: ClaimState) -> None:
-        """Ask the server for permission to write, as a former holder of the lock."""
-        # The client itself would refuse an outdated lease, so send the request without that check.
+        """Try to open the test's cell (a value that only the lock's latest holder may write) with ``former``, a lease
+        that has already ended, and record the result.
+        """
+        # The client's normal API would reject a lease that has ended without asking the server, so bypass it and
+        # send the request directly.
         session, given = self.client.session, _opening_fields(former)
         former.openings += 1
         fence = Fence(former.turnstile.address, former.token, former.claim.id, former.openings)
         with self.recorder.call("open", KEY, **given) as done:
             reply = drive(session.call(session.engine.open(NAME, fence)))
             if not reply.accepted:
-                raise StaleToken("a newer holder has opened the cell")
+                raise StaleToken(
+                    "a newer holder of the lock has opened the cell for writing, so this lease may no longer "
+                    "write to it"
+                )
             done |= {"value": _text(reply.value), "version": reply.version}
 
     def _put(self, opened: OpenCell, call: str) -> None:
-        """Write the stored value, and record the result."""
-        # `call` is the id of the recorded request for permission to write.
+        """Write a new, unique value to the cell ``opened``, and record the operation in the test's history."""
+        # `call` is the id of the recorded ``open`` operation that gave the permission for this write.
         value = f"{self.member.who}-{next(self._numbers)}"
         with self.recorder.call("put", KEY, under=call, value=value) as done:
             opened.put(value.encode())

@@ -16,8 +16,8 @@ FENCED, BARE = "cell counter", "file counter"
 class Counter(KeptTwice):
     """A test in which processes increment counters under a lock."""
 
-    # A cell refuses writes from former holders of the lock, so the counter in the cell must keep every acknowledged
-    # increment.
+    # There are two counters. One is in a plain file. The other is in a cell (a stored value that rejects writes from
+    # former lock holders), and must never lose an acknowledged increment.
 
     name = LOCK
     title = "read, add one, write back, under a lock"

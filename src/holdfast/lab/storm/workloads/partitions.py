@@ -31,7 +31,9 @@ class Shares(Workload):
         self.partitions = client.partitions(NAME, COUNT, ttl_s=self.member.ttl_s)
 
     def turn(self) -> None:
-        """Share the partitions with the other processes, and save checkpoints."""
+        """Run this process's part of the test: join the group that shares the partitions, and keep incrementing a
+        counter saved in each partition that it owns, until the test ends.
+        """
         revoked = self._on_revoked
         with self.partitions.join(on_revoked=revoked, name=self.member.who) as share:
             while not self.member.finishing.is_set():
@@ -46,7 +48,8 @@ class Shares(Workload):
 
     def _on_revoked(self, number: int) -> None:
         """Record that this process is about to release a partition."""
-        # If the process were paused during the release, it would otherwise seem to own the partition for too long.
+        # Record the release before it happens. Otherwise a process that is paused during the release would appear to
+        # own the partition for longer than it did.
         self.recorder.releasing_key(f"partition:{NAME}/{number}")
 
     @classmethod

@@ -9,7 +9,7 @@ from typing import Any
 
 
 class RegisterFile:
-    """A JSON value in a file of this machine."""
+    """A JSON value in a local file, which tests use as shared data that has no fencing."""
 
     # Each write replaces the whole value, so a change that another process made after the last read is lost.
 

@@ -11,7 +11,7 @@ WORK_S = 0.1
 
 
 class Semaphore(Workload):
-    """A test with a semaphore, of which processes take one or two permits."""
+    """A fault-injection workload in which processes repeatedly take one or two permits of a semaphore."""
 
     name = "semaphore"
     title = f"one or two of {PERMITS} permits at a time"

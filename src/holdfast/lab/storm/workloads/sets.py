@@ -20,10 +20,12 @@ FENCED, BARE = "cell set", "file set"
 
 
 class Sets(KeptTwice):
-    """A test in which processes add elements to sets under a lock."""
+    """A test workload in which processes add unique elements to shared sets while they hold a lock. No
+    acknowledged element may be lost.
+    """
 
-    # A cell refuses writes from former holders of the lock, so the set in the cell must keep every acknowledged
-    # element.
+    # This workload keeps two sets, one in a plain file and one in a cell (a value that refuses writes from former
+    # holders of the lock). The set in the cell must not lose any acknowledged element.
 
     name = LOCK
     title = "elements are added to a set under a lock, and all acknowledged ones must be there"

@@ -11,9 +11,13 @@ WORK_S = 0.02
 
 
 class KeptTwice(Workload):
-    """A test in which processes change two stored values under a lock: one that refuses outdated writes, and a file."""
+    """The base class of test workloads that keep the same data twice, and change both copies under one lock.
 
-    # The cell refuses writes from a former holder of the lock. The file accepts them, so its updates can be lost.
+    One copy is a cell (a stored value that refuses writes from former holders of the lock), and
+    the other is a plain file.
+    """
+
+    # The plain file accepts writes from former holders of the lock, so updates to it can be lost.
 
     def __init__(self, member: StormMember) -> None:
         super().__init__(member)
@@ -29,5 +33,7 @@ class KeptTwice(Workload):
                 self.change(lease)
 
     def change(self, lease: Lease) -> None:
-        """Change both stored values while the caller holds the lock."""
+        """Apply the same update to both copies of the test's data: the one protected by fencing tokens, and the
+        unprotected file. The caller holds the lock through ``lease``.
+        """
         raise NotImplementedError

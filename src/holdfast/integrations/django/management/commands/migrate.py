@@ -37,11 +37,14 @@ class Command(_migrate.Command):  # type: ignore[misc]
                 super().handle(*args, **options)
         except LeaseLost as lost:
             raise _base.CommandError(
-                f"{lost}. Another process may migrate this database now, so no further migration was begun: run "
-                "migrate again, which continues with the rest."
+                f"{lost}. Another process may be migrating this database now, so no further migration was "
+                "begun: run migrate again to apply the remaining migrations."
             ) from lost
         except Unavailable as away:
-            raise _base.CommandError(f"{away}. If no other process migrates now, use migrate --no-lock") from away
+            raise _base.CommandError(
+                f"{away}. If no other process migrates now, use migrate --no-lock to run the migrations without "
+                "the lock"
+            ) from away
 
     def _acquire(self, database: str, verbosity: int) -> Lease:
         from ... import hf
