@@ -131,6 +131,25 @@ def takes_turns(server: LiveRedis, client: Any, old: Peer, name: str) -> None:
     old.do("release")
 
 
+def test_a_member_of_the_first_release_that_comes_unannounced_gets_its_share_of_the_partitions(
+    server: LiveRedis, connect: Connect, older: Callable[[], Peer]
+) -> None:
+    ours = connect(server.url).partitions("p", 4, TTL_S).join()
+    eventually(lambda: len(ours.owned) == 4)
+    late = older()
+    late.do("share", "p", 4, TTL_S)
+    eventually(lambda: len(ours.owned) == 2 and sorted([*ours.owned, *late.do("owned")]) == [0, 1, 2, 3])
+    late.do("leave")
+    eventually(lambda: len(ours.owned) == 4)
+
+
+@pytest.mark.parametrize("name", ["each:job:thumbs", "django:migrate:shop", "store:cache:fill:00000000000000ff"])
+def test_a_process_of_the_first_release_that_comes_unannounced_gets_the_locks_that_holdfast_takes_itself(
+    server: LiveRedis, connect: Connect, older: Callable[[], Peer], name: str
+) -> None:
+    takes_turns(server, connect(server.url), older(), name)
+
+
 def test_a_process_of_the_first_release_is_noticed_by_a_lock_that_it_has_released(
     server: LiveRedis, connect: Connect, older: Callable[[], Peer]
 ) -> None:

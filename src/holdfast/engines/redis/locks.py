@@ -7,6 +7,7 @@ then the link sends the request for that. Later requests begin with that layout,
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Sequence
 from functools import partial
 
@@ -21,6 +22,9 @@ from .replies import AS_LOCK, parse_bool, parse_entered, parse_renewed, parse_sn
 from .scripts import Script
 
 _YES, _NO = bulk("1"), bulk("0")
+
+_OWN_NAMES = re.compile("each:|django:migrate:|store:.*:fill:")
+"""How the names of the locks begin that holdfast takes for jobs, for Django's migrations, and to fill a store."""
 
 AS_OTHERS = lock_scripts.OTHER
 """The reply that a lock is stored as other turnstiles are."""
@@ -48,8 +52,17 @@ def with_argument(call: ScriptCall, argument: bytes) -> ScriptCall:
 
 
 def is_exclusive(turnstile: Turnstile) -> bool:
-    """Return whether a lock admits only one client at a time."""
-    return turnstile.capacity == 1 and turnstile.kind in ("lock", "partition") and not turnstile.announces
+    """Return whether a turnstile is a user's exclusive lock. Only those get the layout of `lock_scripts`.
+
+    The first release cannot read that layout. So holdfast's own locks keep the general one, and a process of that
+    release can always join a set of partitions or a job.
+    """
+    return (
+        turnstile.kind == "lock"
+        and turnstile.capacity == 1
+        and not turnstile.announces
+        and not _OWN_NAMES.match(turnstile.name)
+    )
 
 
 class LockCall(ScriptCall):
