@@ -113,3 +113,21 @@ def test_the_key_outlives_every_renewed_lease(both: Both, waiters: int) -> None:
         assert both.ask("renew", [(lock, claims[0])])[1]["c0"].state is State.ADMITTED
         expires_ms = int(both.server.command("PTTL", key).strip(b":\r\n"))
         assert expires_ms > 100_000
+
+
+@pytest.mark.parametrize("uses", [1, 2, 3, 8])
+def test_tokens_rise_if_the_clock_is_set_back_into_the_last_use_of_an_expired_lock(both: Both, uses: int) -> None:
+    lock, tokens = Turnstile("lock", "x", 1), []
+
+    def use() -> None:
+        claim = Claim(f"c{len(tokens)}", 1, 100.0, "")
+        tokens.append(both.ask("enter", lock, claim, False)[1].token)
+        both.ask("leave", lock, claim.id, False)
+
+    for _ in range(uses):
+        both.wait(1.0)
+        use()
+    both.server.command("DEL", "holdfast:{:lock:x}:h")  # as when it expires
+    both.wait(-0.5)
+    use()
+    assert tokens == sorted(set(tokens))

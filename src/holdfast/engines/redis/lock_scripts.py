@@ -23,8 +23,9 @@ A waiting claim whose lease has ended is removed when the claim behind it asks, 
 The other key is that of the last token of the namespace. `scripts` explains it, and also the layout that clients of the
 first release know. As long as those may be in use, exclusive locks have that layout, and the reply is `OTHER`.
 
-For ten seconds after each write of the other key, tokens are noted in the hash only. So a token can fall in one case:
-the hash has expired, the server's clock is set back into these ten seconds, and the other key was not written since.
+From a lock's second use on, tokens are noted in the hash only, for ten seconds after each write of the other key. The
+end of these ten seconds is also stored in the lock's key ``t``, for an hour. So tokens rise even if the hash has
+expired, and the server's clock is then set back into these ten seconds. A lock that is used once needs no such key.
 """
 
 from __future__ import annotations
@@ -233,17 +234,18 @@ if holder and wanted ~= '1' then
   if ARGV[4] == '1' then call('HSET', h, 'w', wanted) end
 end
 if holder and ARGV[4] == '1' then return '3 0 0 -1' end
-local token, older = now, false
+local token, older, t = now, false, string.sub(h, 1, -2) .. 't'
 local extends = not (limit and top < now and now < limit and usual == ARGV[2])
 if extends then
   -- Reading all fields is costly in a long queue, so there it is not done for each claim with another ttl.
   if size > FREE and not (holder and now < limit) then forget() end
-  local trace = not top and redis.pcall('GET', string.sub(h, 1, -2) .. 't')
-  if type(trace) ~= 'string' then trace = nil end
-  token, limit, older = next_token(KEYS[2], top or trace, 10000000, is_trace(trace))
+  local stored = not top and redis.pcall('GET', t)
+  if type(stored) ~= 'string' then stored = nil end
+  token, limit, older = next_token(KEYS[2], top or stored, top and 10000000 or 0, is_trace(stored))
 end
 -- Without a token, the fields of this hash are tombstones, however many they are.
 local alone = not holder and size == (top and FREE or 0)
+if extends and top then redis.pcall('SET', t, (older and alone and token or limit) .. ' ', 'PX', 3610000) end
 if older and alone then
   call('DEL', h)
   return OTHER
