@@ -21,7 +21,6 @@ from ..data.map import StoreMap
 from ..data.record import Record, RecordKey
 from ..data.requests import FetchNewMap, NodeRequests, Operation, ReadRecords, RecordsReply, ScanRecords, ScanReply
 from ..maintenance.sending import NoAnswer, checked, send_all
-from ..protocol.copies import COPIED
 from ..transport.node_health import NodeHealth
 
 PAGE = 500
@@ -117,7 +116,7 @@ class KeyScan:
                     continue
                 newest = max(head, *others, key=lambda record: record.stamp)
                 self._decided.add(key)
-            if newest.value_at(now_ms) is not None and (not self._copied or newest.stamp.writer == COPIED):
+            if newest.value_at(now_ms) is not None and (not self._copied or newest.stamp.is_copy):
                 keys.append(key)
         return keys
 

@@ -35,6 +35,12 @@ GRACE_MS = 3_600_000
 MOST = 2**53 - 1
 """The highest number in a stamp: Redis scripts calculate with doubles."""
 
+COPY_WRITERS = 2**16
+"""In a stamp, a writer below this number marks a value that was imported, and not written by a client.
+
+The range is small because clients of the first release draw their writers from all numbers up to `MOST`.
+"""
+
 
 class WriteStamp(NamedTuple):
     """A version number of a value in the store. Later writes to the same key have greater ones."""
@@ -43,8 +49,23 @@ class WriteStamp(NamedTuple):
     counter: int
     writer: int
 
+    @property
+    def is_copy(self) -> bool:
+        """Whether the value with this version was imported into the store, and not written by a client."""
+        return self.writer < COPY_WRITERS
+
 
 NONE = WriteStamp(0, 0, 0)
+
+
+def client_writer(random: float) -> int:
+    """Return the number that identifies one write of a client in its stamp, given a random number from 0 to 1."""
+    return COPY_WRITERS + int(random * (MOST - COPY_WRITERS))
+
+
+def copy_writer(random: float) -> int:
+    """Return the number that identifies one write of an import in its stamp, given a random number from 0 to 1."""
+    return int(random * COPY_WRITERS)
 
 
 class Record(NamedTuple):

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, TypeVar
 from ...errors import Misuse, Unavailable
 from ..data import marker as markers
 from ..data.map import Sets, StoreMap
-from ..data.record import FENCED, KEPT, MOST, NONE, Record, RecordKey, WriteStamp
+from ..data.record import FENCED, KEPT, NONE, Record, RecordKey, WriteStamp, client_writer
 from ..data.requests import (
     DropHints,
     DropRecords,
@@ -225,7 +225,7 @@ def settle(map: StoreMap, key: RecordKey, targets: Sequence[str], random: Callab
     heads = yield from send_all({name: [ReadRecords([key], heads=True)] for name in names})
     highest = max((reply.records[0].highest for reply in _replies(heads, RecordsReply).values()), default=NONE)
     for _ in range(TRIES):
-        fence = WriteStamp(highest.token, highest.counter + 1, 1 + int(random() * (MOST - 1)))
+        fence = WriteStamp(highest.token, highest.counter + 1, client_writer(random()))
         answers = yield from send_all({name: [RaiseFence(map.origin, key, fence)] for name in names})
         promises = _replies(answers, FenceReply)
         highest = max((reply.record.highest for reply in promises.values()), default=highest)

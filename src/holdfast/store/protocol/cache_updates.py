@@ -17,7 +17,7 @@ from typing import Any
 
 from ...errors import OutcomeUnknown, Unavailable
 from ..data.map import StoreMap
-from ..data.record import KEPT, Record, RecordKey, WriteStamp
+from ..data.record import COPY_WRITERS, KEPT, Record, RecordKey, WriteStamp
 from ..data.requests import Answers, NodeRequests, Operation, WriteRecords, WriteReply
 from ..transport.node_health import NodeHealth
 from .polling import OperationRun
@@ -36,7 +36,7 @@ QUICK_TRIES = 4
 
 WRITER_SHIFT = 26
 """Makes the writer of a change a small number. A plain write with the same counter then has the higher stamp, so that a
-change cannot replace it unseen."""
+change cannot replace it unseen. The writer stays above those of imported values."""
 
 
 def update(
@@ -56,8 +56,8 @@ def update(
                 newest = newest._replace(stamp=run.context.next_stamp(present.highest))
             yield from _write_to(run, first, key, newest)
         else:
-            highest = present.highest
-            stamp = WriteStamp(highest.token, highest.counter + 1, 1 + (run.context.new_writer() >> WRITER_SHIFT))
+            highest, writer = present.highest, COPY_WRITERS + (run.context.new_writer() >> WRITER_SHIFT)
+            stamp = WriteStamp(highest.token, highest.counter + 1, writer)
             record = change(newest, stamp)
             if record is None:
                 return None

@@ -1,8 +1,11 @@
 """Values that are copied into a store from elsewhere, such as an export, while clients use it. No I/O.
 
-A copy must not replace what a client of the store has written, not even at the same moment. So its stamp has the lowest
-writer, `COPIED`, which no other write has: of two writes with the same counter, that of the client wins. The stamp also
-shows that the value is a copy, so that a later copy of the same key may replace it.
+A copy must not replace what a client of the store has written, not even at the same moment. So its stamp has a lower
+writer than those of clients: of two writes with the same counter, that of the client wins. The stamp also shows that
+the value is a copy, so that a later copy of the same key may replace it.
+
+The writer is random nevertheless. An import may not see the write of an interrupted one, and two values with the same
+stamp would look equal to reads and to the repair.
 """
 
 from __future__ import annotations
@@ -10,12 +13,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from ..data.record import NONE, Record, RecordKey, WriteStamp, highest_stamp
+from ..data.record import NONE, Record, RecordKey, WriteStamp, copy_writer, highest_stamp
 from ..data.requests import Operation
 from .polling import OperationRun
-
-COPIED = 0
-"""The writer in the stamp of a copy. Other writes have higher ones."""
 
 WRITTEN, SAME, KEPT = "written", "same", "kept"
 """What became of a copy: it was written; the store had the same value; or it kept another value, or a deletion."""
@@ -46,7 +46,7 @@ def copy_in(
     # A value of None in `copies` means that the key is to be deleted. That happens only if its current value came from
     # an earlier import, not from a client.
     found = yield from run.read([key for key, _, _ in copies])
-    now_ms = run.context.wall_ms()
+    now_ms, writer = run.context.wall_ms(), copy_writer(run.context.random())
     outcomes: list[str] = []
     sent: list[int] = []
     records: list[tuple[RecordKey, Record]] = []
@@ -56,7 +56,7 @@ def copy_in(
         if outcomes[-1] == WRITTEN:
             highest = highest_stamp(present.values())
             sent.append(index)
-            stamp = WriteStamp(highest.token, highest.counter + 1, COPIED)
+            stamp = WriteStamp(highest.token, highest.counter + 1, writer)
             records.append((key, Record(stamp, value, now_ms if value is None else expires_ms)))
         elif any(record.stamp != newest.stamp for record in present.values()):
             # The replicas of this key disagree, perhaps after an interrupted write. Write the newest version back to
@@ -66,7 +66,7 @@ def copy_in(
     if records and not rules.dry:
         for index, votes in zip(sent, (yield from run.write(records)), strict=True):
             if outcomes[index] == WRITTEN and (votes.overtaken or not votes.won):
-                # A client has written this key in the meantime, so its value is kept instead of the imported one.
+                # A client, or another import, has written this key, so its value is kept instead of this one.
                 outcomes[index] = KEPT
     return outcomes
 
@@ -79,10 +79,10 @@ def _decide(newest: Record, value: bytes | None, expires_ms: int, rules: CopyRul
     """
     present = newest.value_at(now_ms)
     if value is None:
-        return SAME if present is None else WRITTEN if newest.stamp.writer == COPIED else KEPT
+        return SAME if present is None else WRITTEN if newest.stamp.is_copy else KEPT
     as_long = bool(expires_ms) == bool(newest.expires_ms) and abs(expires_ms - newest.expires_ms) <= SAME_EXPIRY_MS
     if present == value and as_long:
         return SAME
-    if newest.stamp == NONE or newest.stamp.writer == COPIED or rules.replace or (rules.revive and present is None):
+    if newest.stamp == NONE or newest.stamp.is_copy or rules.replace or (rules.revive and present is None):
         return WRITTEN
     return KEPT

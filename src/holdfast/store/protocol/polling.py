@@ -12,7 +12,7 @@ from functools import partial
 from ...errors import HoldfastError, Misuse, OutcomeUnknown, StaleToken, Unavailable
 from ..data.map import StoreMap
 from ..data.marker import VOTES_HOLD_S
-from ..data.record import MOST, Record, RecordKey, WriteStamp
+from ..data.record import Record, RecordKey, WriteStamp, client_writer
 from ..data.requests import Answers, FetchNewMap, NodeRequests, Operation, Round
 from ..transport.node_health import NodeHealth
 from .read_poll import ForgotData, QuorumPoll, ReadPoll
@@ -118,7 +118,7 @@ class PollingContext:
 
     def new_writer(self) -> int:
         """Return a random number that identifies one write."""
-        return 1 + int(self.random() * (MOST - 1))
+        return client_writer(self.random())
 
 
 class OperationRun:
