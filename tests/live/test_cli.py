@@ -175,6 +175,7 @@ def test_a_url_can_come_from_a_file_or_a_variable(on: Commands, client: holdfast
         (("status",), 0),
         (("status", "--json"), 0),
         (("evict", "x"), 1),
+        (("handover", "x"), 69),
         (("each", "j", "--results"), 2),
         (("each", "j", "--dead"), 2),
         (("each", "j", "--delete"), 2),
@@ -190,7 +191,7 @@ def test_what_only_looks_creates_no_file_and_names_the_missing_one(
     commands = Commands(tmp_path, f"sqlite://{missing}")
     done = commands.run(*verb)
     assert done.code == code
-    assert f"there is no file {missing}" in done.err
+    assert done.err.count(f"there is no file {missing}") == 1
     assert list(tmp_path.iterdir()) == [commands.gate]
 
 

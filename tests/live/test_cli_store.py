@@ -67,6 +67,15 @@ def test_a_file_moves_in_a_list_of_nodes(tmp_path: Path) -> None:
         assert store.get("k") == b"x"
 
 
+@pytest.mark.parametrize("verb", ["status", "count"])
+def test_no_engine_is_named_if_the_nodes_are_listed(verb: str, tmp_path: Path) -> None:
+    urls = {name: f"sqlite:///{tmp_path}/{name}.db" for name in "abc"}
+    with holdfast.ShardedStore(urls, name="s") as store:
+        store.set("k", b"x")
+    done = run(tmp_path, verb, "s", *(f"--node={name}={url}" for name, url in urls.items()))
+    assert (done.returncode, done.stderr) == (0, "")
+
+
 def test_the_doctor_checks_the_nodes_of_a_store(tmp_path: Path) -> None:
     nodes = [word for name in "abc" for word in ("--node", f"{name}=sqlite:///{tmp_path}/{name}.db")]
     run(tmp_path, "create", "s", *nodes, "--partitions", "16")

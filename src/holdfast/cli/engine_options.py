@@ -38,12 +38,16 @@ def engine_options(
     The command receives a connected client as its argument ``client``, which is closed when the command returns. The
     engine's URL is printed first, unless the command has a ``--quiet`` option and it is given. A missing SQLite file is
     created, unless ``only_looks(options)`` returns True to say that the command only reads.
+
+    A command that gets the nodes of a store in its argument ``map`` needs no engine, and its ``client`` is None.
     """
 
     @click.option("--engine", type=URL, help=ENGINE_HELP)
     @click.option("--namespace", default="", envvar="HOLDFAST_NAMESPACE", metavar="NAME", help=NAMESPACE_HELP)
     @functools.wraps(command)
     def with_client(*args: Any, engine: SecretUrl | None, namespace: str, **options: Any) -> Any:
+        if options.get("map") is not None:
+            return command(*args, client=None, **options)
         # These imports are local so that subcommands that need no engine start faster.
         from ..engines import resolve, target_or_default
         from ..sync import Client
@@ -65,9 +69,9 @@ def looking_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options ``--engine`` and ``--namespace`` to a read-only click command.
 
     This is like `engine_options`, but a missing SQLite file is not created. The command does not count as read-only if
-    it gets ``--probe``, which acquires a lock, or a ``map`` argument, with which it does not use the engine at all.
+    it gets ``--probe``, which acquires a lock.
     """
-    return engine_options(command, only_looks=lambda options: not options.get("probe") and options.get("map") is None)
+    return engine_options(command, only_looks=lambda options: not options.get("probe"))
 
 
 def ttl_option(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -80,11 +84,18 @@ def look_only(engine: Any) -> None:
     missing, tell the user, because the path may be mistyped.
     """
     if engine.capabilities.engine == "sqlite":
-        from ..engines.sqlite.file import is_missing
-
         engine.creates = False
-        if is_missing(engine.path):
-            say(f"there is no file {engine.path}: either no lock was ever taken there, or the path is wrong")
+    if lacks_file(engine):
+        say(f"there is no file {engine.path}: either no lock was ever taken there, or the path is wrong")
+
+
+def lacks_file(engine: Any) -> bool:
+    """Return whether ``engine`` is a SQLite engine whose database file does not exist."""
+    if engine.capabilities.engine != "sqlite":
+        return False
+    from ..engines.sqlite.file import is_missing
+
+    return is_missing(engine.path)
 
 
 def name_engine(url: str, scope: str) -> None:

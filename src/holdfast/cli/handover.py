@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import click
 
+from ..errors import Unavailable
 from ..sync import Client
-from .engine_options import looking_options
+from .engine_options import lacks_file, looking_options
 from .output import NOT_ACQUIRED, printable
 from .parameters import DURATION
 from .verbs import Verb
@@ -48,5 +49,7 @@ request is withdrawn then, but a leader that is stopping its command still hands
 )
 @looking_options
 def command(client: Client, name: str, to: str | None, stay_out: float, timeout: float) -> None:
+    if lacks_file(client.session.engine):
+        raise Unavailable(f"nobody leads {name} on this engine: give --engine the URL that the leader uses")
     leader = client.election(name).hand_over(to, stay_out_s=stay_out, timeout_s=timeout)
     click.echo(f"{printable(leader.owner)} leads {printable(name)} (token {leader.token})")

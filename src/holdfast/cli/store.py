@@ -132,12 +132,12 @@ def apply(client: Client, name: str, wanted: dict[str, Any] | None, effort: floa
 @static_nodes
 @click.option("--json", "as_json", is_flag=True, help="Print the status as JSON.")
 @looking_options
-def status(client: Client, name: str, map: StoreMap | None, as_json: bool) -> None:
+def status(client: Client | None, name: str, map: StoreMap | None, as_json: bool) -> None:
     """Show the state of each node of a store, and how far a change of its nodes has come.
 
     The exit code is 1 if a node has a problem.
     """
-    found = _admin(client, name, map).status()
+    found = StoreAdmin(client, name, map=map).status()
     if as_json:
         click.echo(json.dumps(found.to_dict()))
     else:
@@ -151,16 +151,16 @@ def status(client: Client, name: str, map: StoreMap | None, as_json: bool) -> No
 @click.option(
     "--accept-loss",
     is_flag=True,
-    help=("Put nodes that have lost their data back into service, even if the other copies of that data are lost too."),
+    help="Put nodes that have lost their data back into service, even if the other copies of that data are lost too.",
 )
 @engine_options
-def repair(client: Client, name: str, map: StoreMap | None, accept_loss: bool) -> None:
+def repair(client: Client | None, name: str, map: StoreMap | None, accept_loss: bool) -> None:
     """Compare all copies of the data, and update those that are out of date.
 
     Clients that stay connected do this every few minutes. If all your programs end sooner than that, run this command
     twice an hour. The exit code is 1 if a node could not be compared.
     """
-    admin = _admin(client, name, map)
+    admin = StoreAdmin(client, name, map=map)
     differed = admin.repair(accept_lost=accept_loss)
     say(f"repaired {differed} partitions whose copies differed" if differed else "all copies were equal")
     left = [f"{node.name} ({node.state})" for node in admin.status().nodes if node.state != "serving"]
@@ -174,7 +174,7 @@ def repair(client: Client, name: str, map: StoreMap | None, accept_loss: bool) -
 @static_nodes
 @click.option("--timeout", type=DURATION, metavar="TIME", help="Give up after TIME.  [default: no limit]")
 @engine_options
-def wait(client: Client, name: str, map: StoreMap | None, timeout: float | None) -> None:
+def wait(client: Client | None, name: str, map: StoreMap | None, timeout: float | None) -> None:
     """Wait until any single node of the store may be stopped: all nodes answer, and have all their data.
 
     Run this after the restart of each node, before you restart the next one. The exit code is 1 after --timeout.
@@ -184,7 +184,7 @@ def wait(client: Client, name: str, map: StoreMap | None, timeout: float | None)
         for node, why in unready.items():
             say(f"waiting for {node}: {why}")
 
-    if not _admin(client, name, map).wait(timeout, told=tell):
+    if not StoreAdmin(client, name, map=map).wait(timeout, told=tell):
         say(f"the store {name} is not ready: do not stop another node yet")
         sys.exit(1)
     say(f"the store {name} is ready: any single node may be stopped")
@@ -195,7 +195,7 @@ def wait(client: Client, name: str, map: StoreMap | None, timeout: float | None)
 @click.argument("urls", nargs=-1, required=True, type=NodeUrlType(), metavar="NODE=URL…")
 @static_nodes
 @engine_options
-def set_url(client: Client, name: str, map: StoreMap | None, urls: tuple[tuple[str, str], ...]) -> None:
+def set_url(client: Client | None, name: str, map: StoreMap | None, urls: tuple[tuple[str, str], ...]) -> None:
     """Change the URLs of a store's nodes after their servers got a new address, DNS name or password.
 
     NODE is a name that `holdfast store status` shows. The nodes keep their data, and running programs switch to the new
@@ -206,19 +206,12 @@ def set_url(client: Client, name: str, map: StoreMap | None, urls: tuple[tuple[s
     """
     if len(dict(urls)) < len(urls):
         raise Misuse("a node is given twice: give only one new URL for each node")
-    changed = _admin(client, name, map).set_urls(dict(urls))
+    changed = StoreAdmin(client, name, map=map).set_urls(dict(urls))
     say(f"changed the URLs of {', '.join(dict(urls))}; before you stop another server, run {changed.command('wait')}")
     if map is not None:
         say("in your code, give the store its nodes with these names:")
         for node, server in changed.nodes.items():
             click.echo(printable(f"{node!r}: {server.url!r},"))
-
-
-def _admin(client: Client, name: str, map: StoreMap | None) -> StoreAdmin:
-    """Return a `StoreAdmin` for the store ``name``. It uses the list of nodes in ``map`` if given, or else the list
-    that is saved on the client's engine.
-    """
-    return StoreAdmin(client if map is None else None, name, map=map)
 
 
 class _ProgressPrinter:

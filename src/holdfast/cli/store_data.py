@@ -50,7 +50,7 @@ def _with_store(command: Callable[..., Any], *, creates: bool = False) -> Callab
     """
 
     @functools.wraps(command)
-    def open_store(client: Client, name: str, map: StoreMap | None, **options: Any) -> Any:
+    def open_store(client: Client | None, name: str, map: StoreMap | None, **options: Any) -> Any:
         if map is not None and not creates:
             _check_exists(map)
         with _opened(client, name, map) as store:
@@ -70,12 +70,13 @@ def _check_exists(map: StoreMap) -> None:
 
 
 @contextmanager
-def _opened(client: Client, name: str, map: StoreMap | None) -> Generator[ShardedStore]:
+def _opened(client: Client | None, name: str, map: StoreMap | None) -> Generator[ShardedStore]:
     """Open the key-value store ``name`` for the duration of a ``with`` block.
 
     ``map`` lists the store's nodes. If it is None, the list is loaded from the engine of ``client``.
     """
     if map is None:
+        assert client is not None
         store = ShardedStore(client, name=name, within_s=WITHIN_S, keep=False)
     else:
         store = ShardedStore(
