@@ -27,6 +27,7 @@ from holdfast.integrations.django import checks
 from holdfast.integrations.django.async_cache import AsyncMethods
 from holdfast.integrations.django.cache import ShardedCache
 from holdfast.lab.servers import eventually
+from holdfast.store.protocol.register import RegisterProtocol
 
 BACKEND = "holdfast.integrations.django.cache.ShardedCache"
 STRICT = {"replicas": 3, "write": 2, "read": 2}
@@ -214,12 +215,12 @@ def test_patterns_and_timeouts_have_the_forms_of_django_redis(cache: Any) -> Non
 def test_no_walk_through_all_keys_begins_while_the_servers_are_away(
     cache: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def get(*_: object) -> None:
+    def check_quorums(*_: object) -> None:
         raise holdfast.Unavailable("no server answers")
 
     cache.set("user:1", 1)
     with monkeypatch.context() as away:
-        away.setattr(type(cache.store), "get", get)
+        away.setattr(RegisterProtocol, "check_quorums", check_quorums)
         for walk in (cache.clear, cache.keys, lambda: cache.delete_pattern("user:*")):
             with pytest.raises(holdfast.Unavailable):
                 walk()

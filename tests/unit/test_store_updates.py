@@ -257,3 +257,20 @@ def test_clients_of_a_strict_store_take_turns() -> None:
     one.run(turns.end(turn))
     assert other.run(turns.take(other.registers._context.begin(other.until()), key)).node == turn.node
     assert add(one, 1) == 1, "a turn whose client has died ends by itself"
+
+
+@pytest.mark.parametrize("options", [CACHE, {}])
+def test_the_check_before_a_scan_fails_fast_if_any_key_cannot_be_read(options: dict[str, int]) -> None:
+    nodes = Nodes("abcde", **options)
+    client = nodes.client()
+    client.registers = RegisterProtocol(
+        nodes.map, client.health, wall_ms=nodes.wall_ms, random=lambda: 0.5, fail_fast=True
+    )
+    nodes.down.add("a")
+    client.run(client.registers.check_quorums(client.until()))
+    nodes.down.add("b")
+    for _ in range(3):
+        began = nodes.now_s
+        with pytest.raises(Unavailable):
+            client.run(client.registers.check_quorums(client.until()))
+    assert nodes.now_s == began

@@ -197,17 +197,7 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
             self.store.delete_many(batch)
 
     def clear(self) -> None:
-        self._store_if_available().clear()
-
-    def _store_if_available(self) -> ShardedStore:
-        """Return the underlying store after checking with one `get` that it is reachable. Raises
-        `Unavailable` if it is not.
-
-        Call this before scanning all keys. During an outage, `get` fails quickly, whereas every scan would
-        wait for the servers again.
-        """
-        self.store.get("holdfast:available")
-        return self.store
+        self.store.clear()
 
     # The following methods are not part of Django's cache API. They match the extra methods of django-redis.
 
@@ -276,7 +266,7 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         pattern = re.sub(r"\\(.)|\[\^", lambda found: glob.escape(found[1]) if found[1] else "[!", search)
         matches = re.compile(fnmatch.translate(pattern)).match
         begins = re.split(r"[*?[\\]", search, maxsplit=1)[0]
-        keys = self._store_if_available().scan((head + begins).encode())
+        keys = self.store.scan((head + begins).encode())
         names = (key.decode(errors="replace")[len(head) :] for key in keys)
         return (name for name in names if matches(name))
 

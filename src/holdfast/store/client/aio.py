@@ -196,8 +196,17 @@ class ShardedStore(AsyncStoreBase):
         """
         return self._scan(prefix_of(prefix))
 
-    async def _scan(self, prefix: bytes) -> AsyncGenerator[bytes]:
+    async def _open_for_scan(self) -> bulk.BulkAccess:
+        """Return the store's connections for a pass through all keys. With the option ``fail_fast``, first raise
+        `Unavailable` if too few nodes answer, because the pass would wait for each of those nodes in turn.
+        """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
+        if running.options.fail_fast:
+            await running.run(running.operations.check_quorums)
+        return running
+
+    async def _scan(self, prefix: bytes) -> AsyncGenerator[bytes]:
+        running = await self._open_for_scan()
         scan = KeyScan(running, prefix)
         while not scan.done:
             page = await bulk.next_page(running, scan)
@@ -205,15 +214,16 @@ class ShardedStore(AsyncStoreBase):
                 yield key
 
     async def keys(self, prefix: Key = b"") -> list[bytes]:
-        """Return the keys that begin with ``prefix``, sorted. For very many keys, use `scan` instead."""
-        # This reads the names of all these keys, so the time it takes grows with their number. For very many use
-        # `scan`.
-        running = self._running.get(asyncio.get_running_loop()) or await self._open()
+        """Return the keys that begin with ``prefix``, sorted.
+
+        The time that this takes grows with the number of these keys. For very many keys, use `scan` instead.
+        """
+        running = await self._open_for_scan()
         return await bulk.list_keys(running, prefix_of(prefix))
 
     async def count(self, prefix: Key = b"") -> int:
         """Return how many keys begin with ``prefix``. This reads the names of all these keys."""
-        running = self._running.get(asyncio.get_running_loop()) or await self._open()
+        running = await self._open_for_scan()
         return await bulk.count_keys(running, prefix_of(prefix))
 
     def export(self, prefix: Key = b"") -> AsyncIterator[StoredItem]:
@@ -224,7 +234,7 @@ class ShardedStore(AsyncStoreBase):
         return self._export(prefix_of(prefix))
 
     async def _export(self, prefix: bytes) -> AsyncGenerator[StoredItem]:
-        running = self._running.get(asyncio.get_running_loop()) or await self._open()
+        running = await self._open_for_scan()
         export = bulk.Export(running, prefix)
         while not export.done:
             for item in await export.next_items():
@@ -250,7 +260,7 @@ class ShardedStore(AsyncStoreBase):
 
     async def clear(self) -> None:
         """Delete all keys of the store that exist when this call begins."""
-        running = self._running.get(asyncio.get_running_loop()) or await self._open()
+        running = await self._open_for_scan()
         await bulk.delete_all(running)
 
     async def put(self, key: Key, value: bytes, *, token: int | HasToken, ttl_s: float | None = None) -> None:

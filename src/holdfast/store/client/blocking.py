@@ -197,8 +197,17 @@ class ShardedStore(StoreBase):
         """
         return self._scan(prefix_of(prefix))
 
-    def _scan(self, prefix: bytes) -> Generator[bytes]:
+    def _open_for_scan(self) -> bulk.BulkAccess:
+        """Return the store's connections for a pass through all keys. With the option ``fail_fast``, first raise
+        `Unavailable` if too few nodes answer, because the pass would wait for each of those nodes in turn.
+        """
         running = self._running or self._open()
+        if running.options.fail_fast:
+            running.run(running.operations.check_quorums)
+        return running
+
+    def _scan(self, prefix: bytes) -> Generator[bytes]:
+        running = self._open_for_scan()
         scan = KeyScan(running, prefix)
         while not scan.done:
             page = drive(bulk.next_page(running, scan))
@@ -206,15 +215,16 @@ class ShardedStore(StoreBase):
                 yield key
 
     def keys(self, prefix: Key = b"") -> list[bytes]:
-        """Return the keys that begin with ``prefix``, sorted. For very many keys, use `scan` instead."""
-        # This reads the names of all these keys, so the time it takes grows with their number. For very many use
-        # `scan`.
-        running = self._running or self._open()
+        """Return the keys that begin with ``prefix``, sorted.
+
+        The time that this takes grows with the number of these keys. For very many keys, use `scan` instead.
+        """
+        running = self._open_for_scan()
         return drive(bulk.list_keys(running, prefix_of(prefix)))
 
     def count(self, prefix: Key = b"") -> int:
         """Return how many keys begin with ``prefix``. This reads the names of all these keys."""
-        running = self._running or self._open()
+        running = self._open_for_scan()
         return drive(bulk.count_keys(running, prefix_of(prefix)))
 
     def export(self, prefix: Key = b"") -> Iterator[StoredItem]:
@@ -225,7 +235,7 @@ class ShardedStore(StoreBase):
         return self._export(prefix_of(prefix))
 
     def _export(self, prefix: bytes) -> Generator[StoredItem]:
-        running = self._running or self._open()
+        running = self._open_for_scan()
         export = bulk.Export(running, prefix)
         while not export.done:
             yield from drive(export.next_items())
@@ -250,7 +260,7 @@ class ShardedStore(StoreBase):
 
     def clear(self) -> None:
         """Delete all keys of the store that exist when this call begins."""
-        running = self._running or self._open()
+        running = self._open_for_scan()
         drive(bulk.delete_all(running))
 
     def put(self, key: Key, value: bytes, *, token: int | HasToken, ttl_s: float | None = None) -> None:

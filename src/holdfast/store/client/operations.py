@@ -106,6 +106,10 @@ class StoreOperations:
                         found[key] = value
         return found
 
+    def check_quorums(self, until: float) -> Operation[None]:
+        """Raise `Unavailable` if so many of the store's nodes do not answer that some keys cannot be read."""
+        return self._registers.check_quorums(until)
+
     def set(self, until: float, key: Key, value: bytes, ttl_s: float | None) -> Operation[WriteStamp]:
         """Write the value of a key."""
         return self._registers.set(self._item(key, value, ttl_s), until)

@@ -108,6 +108,11 @@ class RegisterProtocol:
         (heads,) = yield from run.read([record_key], heads=True)
         return (yield from caspaxos.read(run, record_key, highest_stamp(heads.values()), token))
 
+    def check_quorums(self, until: float) -> Operation[None]:
+        """Read one key from each replica set of the store, and raise `Unavailable` if too few nodes of a set answer."""
+        keys = {self.map.sets(partition): RecordKey(partition, b"") for partition in range(self.map.partitions)}
+        yield from self._context.begin(until).read(list(keys.values()), heads=True)
+
     # The following methods write keys.
 
     def set(self, item: WriteItem, until: float) -> Operation[WriteStamp]:
