@@ -81,13 +81,6 @@ def check_line(line: bytes, number: int) -> None:
         )
 
 
-def partition_of(id: bytes, partitions: int) -> int:
-    """Return the number of the partition to which a job's item belongs, given the item's 128-bit ``id`` and
-    the number of ``partitions``.
-    """
-    return int.from_bytes(id, "big") * partitions >> 128
-
-
 def id_range(partition: int, partitions: int) -> tuple[bytes, bytes]:
     """Return the lowest and the highest item id that belong to a partition. All partitions get equal ranges."""
     first, end = (-(-(number << 128) // partitions) for number in (partition, partition + 1))

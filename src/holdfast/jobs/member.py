@@ -269,7 +269,7 @@ class JobMember:
         """Decide which items that failed in an earlier run of the batch job should be run again.
 
         That depends on the new input, so the decision is postponed while any process is still adding items.
-        ``publishing`` says whether another process is doing so.
+        ``publishing`` says whether the engine lists any process that is doing so.
         """
         earlier = self._runner.earlier
         if publishing or not self._publisher.is_done:
@@ -282,7 +282,7 @@ class JobMember:
         partitions that are out of date.
 
         A partition is out of date if items were added to it, or if the server has lost some of its records. ``known``
-        is the result of the previous call, if any.
+        has earlier counters, whose finished partitions need not be read again, or is None.
         """
         done_here = {part: part.done for part in list(self._partitions.owned.values())}
         self._counters = counters = self._records.count(self._partitions.state, known)

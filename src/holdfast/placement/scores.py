@@ -31,8 +31,9 @@ _REST = BITS - LINES - 11
 
 @cache
 def log2_table() -> tuple[int, ...]:
-    """Return a lookup table of base-2 logarithms for evenly spaced values from 1 to 2, as fixed-point integers."""
-    # The logarithms are integers in units of `2**-BITS`.
+    """Return a lookup table of base-2 logarithms for evenly spaced values from 1 to 2, as fixed-point
+    integers in units of ``2**-BITS``.
+    """
     # Floating-point results differ between machines, so compute with integers only.
     scale, logs = 1 << 128, [0]
     for n in range(1 << LINES, 2 << LINES):
@@ -58,10 +59,10 @@ def minus_log2(value: int) -> int:
 
 
 class Scores:
-    """Finds the node with the highest score for a key (rendezvous hashing)."""
+    """Finds the node for a key by rendezvous hashing: each node gets a score for the key, and the lowest wins."""
 
     # A node's score is derived from its weight and from a 64-bit hash of the node and the key. If all weights are
-    # equal, the hashes alone give the same ranking, so no scores are computed.
+    # equal, no scores are computed, because the highest hash has the lowest score.
 
     __slots__ = ("_seeds", "_slots", "_weights", "seeds")
 

@@ -114,10 +114,8 @@ class AsyncRunningStore(StoreClientState):
 
     async def _newer_map(self, epoch: int) -> StoreMap:
         """Return the list of the store's servers, after trying to reload it if this client's
-        version is older than ``epoch``.
+        version is older than ``epoch``, the version that one of the servers has reported.
         """
-        # `epoch` is the version of the list that some node knows. If it is newer than this client's list, the list is
-        # loaded again.
         if self.map.epoch < epoch:
             try:
                 await self.refresh_map()

@@ -306,7 +306,7 @@ class CachedOperations(StoreOperations):
     def cas(
         self, until: float, key: Key, value: bytes, version: Version | None, ttl_s: float | KeepTtl | None
     ) -> Operation[Entry | None]:
-        """Compare and swap: write ``value`` only if ``key`` still has this ``version``. Return the new entry, or
+        """Compare and set: write ``value`` only if ``key`` still has this ``version``. Return the new entry, or
         None if nothing was written.
         """
         # A `version` of None means that the key must have no value.

@@ -124,7 +124,7 @@ class KeyScan:
 
     def _plan(self, partitions: Iterable[int]) -> None:
         map, health = self._map, self._context.health
-        needed = map.replicas - map.write + 1
+        needed = map.covering
         able = [name for name in map.servers if name not in self._failed and name not in health.barred]
         able.sort(key=lambda name: not health.is_current(name))
         chosen: defaultdict[str, set[int]] = defaultdict(set)

@@ -28,7 +28,7 @@ BACKGROUND_S = 10.0
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class StoreOptions:
-    """The options of a key-value store, such as the number of replicas. Raises `Misuse` for a bad value."""
+    """The options of a key-value store's client, such as its timeouts. Raises `Misuse` for a bad value."""
 
     within_s: float
     spread: bool

@@ -170,6 +170,12 @@ class StoreMap:
         """Return the number of the partition to which a key belongs."""
         return hash_key(key) % self.partitions
 
+    @property
+    def covering(self) -> int:
+        """How many of a key's nodes must be read to find every acknowledged write of that key."""
+        # Such a write has reached `write` of the `replicas` nodes, so at most `replicas - write` lack it.
+        return self.replicas - self.write + 1
+
     def sets(self, partition: int) -> Sets:
         """Return the replica sets of ``partition``: the groups of servers that keep its data."""
         # The result has one set of servers, or two while the partition is being moved: its

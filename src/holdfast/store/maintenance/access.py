@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
+from ...errors import Misuse
 from ..data.map import Servers, StoreMap
 from ..data.requests import Operation
 from ..transport.node_health import NodeHealth
@@ -88,6 +89,14 @@ class RepairCounts:
         self.seen += page.seen
         self.sent += page.sent
         self.size += page.size
+
+
+def check_effort(effort: float) -> None:
+    """Raise `Misuse` unless ``effort``, the fraction of the time spent on copying data, is above 0 and at most 1."""
+    if not 0 < effort <= 1:
+        raise Misuse(
+            f"effort (the fraction of the time spent on copying data) must be above 0 and at most 1, not {effort!r}"
+        )
 
 
 async def all_pages(

@@ -202,7 +202,7 @@ def _too_old(map: StoreMap, name: str, age_ms: int, ages: Mapping[str, int], mar
     fresher = {other for other, marker in markers.items() if counts(marker) and age_ms - ages[other] > TOO_OLD_MS}
     if not fresher:
         return False
-    needed = map.replicas - map.write + 1 if map.strict else 1
+    needed = map.covering if map.strict else 1
     kept = (map.sets(partition)[0] for partition in range(map.partitions))
     return all(len(fresher.intersection(names) - {name}) >= needed for names in kept if name in names)
 
@@ -227,10 +227,7 @@ def complete(map: StoreMap, names: tuple[str, ...], name: str, markers: Mapping[
     others = [other for other in names if other != name and counts(markers.get(other))]
     if not map.strict:
         return others  # A store that is used as a cache may lose writes, so whichever nodes are available are enough.
-    # An acknowledged write has reached at least ``write`` of the ``replicas`` nodes. So any ``replicas - write + 1``
-    # nodes include one that has it.
-    needed = map.replicas - map.write + 1
-    return others[:needed] if len(others) >= needed else None
+    return others[: map.covering] if len(others) >= map.covering else None
 
 
 def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[dict[int, list[str]], set[str]]:
@@ -241,7 +238,7 @@ def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[di
     # set of nodes whose data will be complete once the partitions are repaired.
     differing: dict[int, list[str]] = {}
     complete = set(sums)
-    needed = map.replicas - map.write + 1 if map.strict else 1
+    needed = map.covering if map.strict else 1
     for partition in range(map.partitions):
         kept = map.sets(partition)[0]
         present = [name for name in kept if name in sums]

@@ -11,13 +11,13 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 
-from ...errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
+from ...errors import HoldfastError, OutcomeUnknown, Unavailable
 from ...messages import get_logger
 from ..data.marker import NEW, RETURNED, SERVING, SETTLE_S, STALE, NodeMarker
 from ..data.record import GRACE_MS
 from ..data.requests import Operation, ProbeReply, SumRecords, SumReply
 from ..transport.node_health import PROBE_S
-from .access import EFFORT, RepairCounts, StoreAccess, all_pages
+from .access import EFFORT, RepairCounts, StoreAccess, all_pages, check_effort
 from .diagnosis import (
     AGED,
     CLAIMED_MS,
@@ -71,10 +71,7 @@ class StoreMaintainer:
     # initialize a new store when it finds that the servers are new.
 
     def __init__(self, access: StoreAccess, *, effort: float = EFFORT, founds: bool = True) -> None:
-        if not 0 < effort <= 1:
-            raise Misuse(
-                f"effort (the fraction of the time spent on copying data) must be above 0 and at most 1, not {effort!r}"
-            )
+        check_effort(effort)
         self._access, self._effort, self._founds = access, effort, founds
         self.counts = RepairCounts()
         self.closing = self._runs = False
@@ -268,7 +265,7 @@ class StoreMaintainer:
         """Run maintenance passes until every server of the store that lacks data has got it,
         if the others can supply it.
 
-        Return after ``within_s`` seconds at the latest.
+        No further pass begins after ``within_s`` seconds.
         """
         until = self._access.now() + within_s
         while self._access.now() < until and any(map(self._can_be_filled, self.diagnosis.needs)):

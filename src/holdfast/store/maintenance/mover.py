@@ -21,7 +21,7 @@ from ...messages import get_logger
 from ..data.map import Servers, StoreMap
 from ..data.marker import NEW, RETURNED, SERVING, NodeMarker, belongs_elsewhere, new_incarnation, unpack
 from ..data.requests import ChangeState, JoinStore, Operation, WriteRecords, WriteReply
-from .access import EFFORT, RepairCounts, StoreAccess, all_pages, random_id
+from .access import EFFORT, RepairCounts, StoreAccess, all_pages, check_effort, random_id
 from .diagnosis import complete, counts, diagnose
 from .eviction import eviction_trouble
 from .maintainer import same_incarnations
@@ -80,10 +80,7 @@ class DataMover:
         patience_s: float = PATIENCE_S,
         on_progress: Callable[[ChangeProgress], object] | None = None,
     ) -> None:
-        if not 0 < effort <= 1:
-            raise Misuse(
-                f"effort must be a share of the time to spend copying data, above 0 and at most 1, not {effort!r}"
-            )
+        check_effort(effort)
         self._access, self._storage, self._wall = access, storage, wall
         self._effort, self._patience_s, self._on_progress = effort, patience_s, on_progress
         self.counts = RepairCounts()

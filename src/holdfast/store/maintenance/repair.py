@@ -193,7 +193,6 @@ def next_count(count: int, size: int) -> int:
     """Return how many values to put in the next batch, given that the last one had ``count`` values of ``size`` bytes
     in total. Batches grow, but only up to a limit in number and in bytes.
     """
-    # The last request had `count` values with `size` bytes in all.
     return max(1, min(MOST_VALUES, 2 * count, ROUND_BYTES * count // max(1, size)))
 
 
@@ -277,10 +276,8 @@ def _has_vote(state: str) -> bool:
 
 def deliver_page(map: StoreMap, holder: str, name: str, cursor: int) -> Operation[CopyPage]:
     """Deliver one page of hinted handoff: send the server ``name`` writes that it missed, which the
-    server ``holder`` kept for it.
+    server ``holder`` kept for it while it was unavailable. After their delivery, they are deleted from ``holder``.
     """
-    # The server `holder` kept these writes while the server `name` was unavailable (hinted handoff). After their
-    # delivery, they are deleted from `holder`.
     scanned: ScanReply = yield from send(holder, ReadHints(name, cursor, PAGE))
     hints = [hint for hint in scanned.records if any(name in names for names in map.sets(hint[0].partition))]
     size, start, count = 0, 0, FIRST_VALUES

@@ -57,7 +57,7 @@ def checked(name: str, answer: Any) -> Sequence[Any]:
     # The error is `Unavailable` if the node failed or lost its data, `MapOutdated` if it knows a newer list of the
     # store's nodes, and `Misuse` if it belongs to another store.
     if isinstance(answer, Exception):
-        raise Unavailable(f"a maintenance request failed on node {name}: {answer}") from answer
+        raise Unavailable(f"a request failed on node {name}: {answer}") from answer
     for reply in answer:
         if not isinstance(reply, NodeRefusal):
             continue
@@ -68,7 +68,5 @@ def checked(name: str, answer: Any) -> Sequence[Any]:
             )
         if reply.why == UNKNOWN_NODE:
             raise Unavailable(f"node {name} lost its data")
-        raise Misuse(
-            f"a maintenance request of this store was refused because node {name} {belongs_elsewhere(reply.said)}"
-        )
+        raise Misuse(f"a request of this store was refused because node {name} {belongs_elsewhere(reply.said)}")
     return answer  # type: ignore[no-any-return]

@@ -35,7 +35,7 @@ PARTLY_S = 0.5
 class PollingContext:
     """The state that all operations of one store client share: the list of servers, their health, and a clock."""
 
-    # With `fail_fast`, operations do not wait for a node on which an earlier operation has already timed out.
+    # With `fail_fast`, operations wait only briefly for a node on which an earlier operation has timed out.
 
     def __init__(
         self,
@@ -135,7 +135,7 @@ class OperationRun:
     def read(
         self, keys: Sequence[RecordKey], *, heads: bool = False, spread: bool = False
     ) -> Operation[list[dict[str, Record]]]:
-        """Read each key from a majority of its servers.
+        """Read each key from a quorum of its servers.
 
         Raise `Unavailable` if too few servers answer.
         """
@@ -147,7 +147,7 @@ class OperationRun:
         return poll.found
 
     def write(self, records: Sequence[KeyedRecord]) -> Operation[list[VoteCount]]:
-        """Write values. Return for each whether a majority of its servers has accepted it.
+        """Write values. Return for each whether a quorum of its servers has accepted it.
 
         If too few servers answer, raise `Unavailable` if certainly nothing was written, else `OutcomeUnknown`.
         """
@@ -161,7 +161,7 @@ class OperationRun:
         return poll.votes
 
     def write_back(self, records: Sequence[KeyedRecord]) -> Operation[list[VoteCount]]:
-        """Write values that were just read to more servers, so that a majority has them (read repair).
+        """Write values that were just read to more servers, so that a quorum has them (read repair).
 
         Raise `Unavailable` if too few servers answer.
         """
@@ -190,11 +190,17 @@ class OperationRun:
         """Wait for a random time, longer at each call, so that conflicting clients do not retry together."""
         pause_s = min(MOST_PAUSE_S, FIRST_PAUSE_S * 2.0 ** min(self._pauses, 10)) * (0.5 + self.context.random())
         self._pauses += 1
-        yield Round(NO_REQUESTS, _never, max(0.0, min(pause_s, self.left_s)))
+        yield from self.sleep(pause_s)
+
+    def sleep(self, delay_s: float) -> Operation[None]:
+        """Wait for ``delay_s`` seconds, or until this operation's deadline if that comes first."""
+        yield Round(NO_REQUESTS, _never, max(0.0, min(delay_s, self.left_s)))
 
     def check_reachable(self, keys: Iterable[RecordKey], needed: int) -> None:
-        """Raise `Unavailable` if, for any of ``keys``, fewer than ``needed`` of its servers
-        have been answering recently.
+        """Apply the store's option ``fail_fast`` to an operation on ``keys``, each of which needs ``needed`` servers.
+
+        If some of their servers have stopped answering, shorten the operation's deadline, or raise `Unavailable` at
+        once. Without that option, do nothing.
         """
         if self.context.given_up:
             try_s = self.context.try_s(keys, needed)
@@ -265,7 +271,7 @@ class OperationRun:
     def failed(self, kind: type[HoldfastError], what: str, poll: QuorumPoll) -> HoldfastError:
         """Return an exception of the class ``kind`` for an operation that too few servers answered.
 
-        The message starts with ``what``, and then says why each server's answer is missing from ``poll``.
+        The message names the store, and says ``what`` happened and why each server's answer is missing from ``poll``.
         """
         map = self.context.map
         troubles = {name: poll.troubles.get(name) for name in sorted(poll.lacking)}

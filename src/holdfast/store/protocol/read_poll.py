@@ -144,7 +144,7 @@ class QuorumPoll:
 
 
 class ReadPoll(QuorumPoll):
-    """A read of some keys from a majority of the servers that keep them."""
+    """A read of some keys from a quorum of the servers that keep them."""
 
     # `found` has one dictionary for each key, which maps each node that answered to the record that it returned.
 
@@ -236,8 +236,8 @@ class ReadPoll(QuorumPoll):
         A loss is assumed if this client has seen the server in use, but the state that it now reports
         (``marker``) is that of a new server.
         """
-        # A server that looks new again has probably lost its data. Its replies do not count towards a quorum until the
-        # store's background maintenance has examined it.
+        # The replies of such a server do not count towards a quorum until the store's background maintenance has
+        # examined it.
         if marker.began_as != NEW or self._incarnations.get(name, marker.incarnation) == marker.incarnation:
             return True
         self.troubles[name] = ForgotData(f"node {name} seems to have lost its data")

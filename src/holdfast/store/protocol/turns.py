@@ -61,7 +61,7 @@ def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
         ahead: int = answer[0]
         tries, last = (tries + 1 if ahead == last else 1), ahead
         pause_s = min(MOST_PAUSE_S, PAUSE_S * max(ahead, tries / 2)) * (0.5 + context.random())
-        yield Round({}, _never, max(0.0, min(pause_s, run.left_s)))
+        yield from run.sleep(pause_s)
 
 
 def end(turn: Turn) -> Operation[None]:
@@ -73,10 +73,6 @@ def end(turn: Turn) -> Operation[None]:
 
 def _answered(answers: Answers) -> bool:
     return bool(answers)
-
-
-def _never(answers: Answers) -> bool:
-    return False
 
 
 def _at_once(answers: Answers) -> bool:

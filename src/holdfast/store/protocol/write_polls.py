@@ -110,7 +110,7 @@ class VoteCount:
 
 
 class WritePoll(QuorumPoll):
-    """A write of values, which succeeds when a majority of each key's servers has accepted it."""
+    """A write of values, which succeeds when a quorum of each key's servers has accepted it."""
 
     # `votes` counts, for each record, the servers that have accepted or refused it. Records for a server that is
     # unavailable or refuses writes are sent to another server, which delivers them later (hinted handoff).
@@ -162,7 +162,7 @@ class WritePoll(QuorumPoll):
 
     def _send_if_needed(self, away: dict[str, list[int]]) -> None:
         """Send a write to servers that seem unavailable (``away``) after all, if it cannot
-        reach a majority without them.
+        reach a quorum without them.
         """
         for index in {index for indexes in away.values() for index in indexes}:
             votes = self.votes[index]
