@@ -119,8 +119,8 @@ def command(
 
 
 def judge_stores(engine: Engine, names: Sequence[str]) -> list[Finding]:
-    """Check the servers of the key-value stores called ``names``, and return the problems found. Each store's list of
-    servers is read from ``engine``. Nothing is modified.
+    """Check the servers of the key-value stores called ``names``, and return the findings, good and bad. Each store's
+    list of servers is read from ``engine``. Nothing is modified.
     """
     if not names:
         return []

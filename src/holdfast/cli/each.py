@@ -178,7 +178,7 @@ def only_looks(options: Options) -> bool:
     metavar="TIME",
     help=(
         "If there are no items to run, wait up to TIME for another process to add some to the job.  [default: "
-        "forever if stdin is a terminal, 1m if stdin is /dev/null, 0 if any input was read]"
+        "forever if stdin is a terminal, 1m if stdin is /dev/null, 0 if the input is a pipe or a file]"
     ),
 )
 @click.option("--dry-run", is_flag=True, help="Print the commands that are left to run, and run none of them.")

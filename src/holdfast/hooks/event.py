@@ -116,8 +116,8 @@ class LeaseLife:
         self._steps.append((kind, turnstile, claim, token, why))
         postponed: deque[LeaseLife] | None = getattr(_this_thread, "postponed", None)
         if postponed is not None:
-            # This thread is already running a hook (a monitoring callback), which a signal handler has interrupted. The
-            # hook may hold locks, so report this event only after it has returned.
+            # This thread is already running a hook (a monitoring callback), which has caused this event or was
+            # interrupted by a signal handler. The hook may hold locks, so report this event only after it has returned.
             postponed.append(self)
             return
         postponed = _this_thread.postponed = deque[LeaseLife]((self,))

@@ -267,7 +267,7 @@ class StoreAdmin:
         """Compare the replicas on the store's servers, and copy missing data to the servers that lack it.
 
         Return the number of key partitions whose replicas differed. With ``accept_lost``, a server whose lost data
-        cannot be recovered from any other server returns to service without it. Acknowledged writes may then be lost.
+        too few other servers can supply returns to service without it. Acknowledged writes may then be lost.
         """
         map = self.map
         with self._connect(map) as access:

@@ -184,7 +184,7 @@ class NodeHealth:
         self._count_failure(name, 1, error)
 
     def _count_failure(self, name: str, tolerated: int, error: Exception | None) -> None:
-        """Count a failed request. After several failures in a row, send the server no requests for a while."""
+        """Count a failed request. After ``tolerated`` failures in a row, send the server no requests for a while."""
         vitals = self._all.get(name)
         if vitals is None:
             return
@@ -327,8 +327,9 @@ class NodeHealth:
             self._saved_retries += RETRIES
 
     def may_retry(self) -> bool:
-        """Return whether a failed request may be repeated. A limit keeps clients from flooding the servers."""
-        # Each retry uses up one unit of a limited budget.
+        """Return whether a failed request may be repeated. If so, use up one unit of a limited budget, which keeps
+        clients from flooding the servers.
+        """
         if self._saved_retries < 1:
             return False
         self._saved_retries -= 1
