@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from observer import Observer
@@ -12,9 +15,12 @@ from peer import OLDER_RELEASE, Peer
 
 import holdfast
 from holdfast.engines.postgres import turns
+from holdfast.engines.postgres.connecting import ready_sockets
 from holdfast.errors import HoldfastError
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PostgresServer
+from holdfast.model import NUDGE, Signal
+from holdfast.runtimes.threads import ThreadMailbox
 
 pytestmark = pytest.mark.live
 
@@ -116,6 +122,25 @@ def test_a_client_that_waits_for_long_is_notified(queue: Queue, monkeypatch: pyt
     leases = queue.join()
     eventually(lambda: not any(queue.turn_locks()), PATIENCE_S)
     pass_through(leases)
+
+
+def test_a_signal_handler_wakes_the_waiting_thread_that_it_runs_in(monkeypatch: pytest.MonkeyPatch) -> None:
+    waits, mailbox, signal = turns.TurnWaits(Mock()), ThreadMailbox(), Signal(NUDGE, "claim")
+    turn = waits._turns[""] = turns.TurnWait()
+    silent, other_end = socket.socketpair()
+    turn.connection = Mock(fileno=silent.fileno(), late_result=lambda: None)
+    woken: list[bool] = []
+
+    def interrupted_wait(until: float, *sockets: int) -> Any:
+        mailbox.post(signal)  # as a handler does that closes the client; Python resumes the wait afterwards
+        ready = ready_sockets(until, *sockets)
+        woken.append(bool(ready))
+        return ready
+
+    monkeypatch.setattr(turns, "ready_sockets", interrupted_wait)
+    with silent, other_end, closing(waits):
+        assert mailbox.read(waits, PATIENCE_S) == signal
+    assert woken == [True]
 
 
 def test_clients_of_an_older_release_stand_in_the_same_queue(queue: Queue) -> None:

@@ -92,9 +92,8 @@ class TurnWaits:
         # is a dictionary because `setdefault` is atomic, so exactly one thread succeeds in adding its wait.
         self._turns: dict[str, TurnWait] = {}
         self._threads = threading.local()
-        # This is the id of the thread that is currently blocked in PostgreSQL, waiting for the advisory lock of the
-        # client ahead in a lock's queue.
-        self._reading = 0
+        # This is the id of the waiting thread while it delivers its own wake-up, and 0 at all other times.
+        self._delivering = 0
         # On these connections, PostgreSQL is still blocked waiting for an advisory lock, although the
         # client has stopped waiting.
         self._busy: list[PostgresConnection] = []
@@ -174,7 +173,6 @@ class TurnWaits:
         if turn is None or turn.thread != threading.get_ident() or turn.reader is not None or turn.connection is None:
             return False
         turn.reader = reader
-        self._reading = turn.thread
         return True
 
     def end(self, reader: object) -> None:
@@ -200,11 +198,17 @@ class TurnWaits:
             self._pool.give_back(connection)
             # If the result does not say that the lock was granted, deliver `NUDGE`. The client then asks the engine for
             # its status, and is woken by ordinary notifications from then on.
-            for kind in _SIGNALS.get(_text(result), (model.NUDGE,)):
-                self.deliver(Signal(kind, turn.claim.decode()))
+            self._delivering = threading.get_ident()
+            try:
+                for kind in _SIGNALS.get(_text(result), (model.NUDGE,)):
+                    self.deliver(Signal(kind, turn.claim.decode()))
+            finally:
+                self._delivering = 0
 
     def interrupt(self) -> None:
-        if threading.get_ident() != self._reading:
+        # At other times the waiting thread has to wake itself, too: a signal handler may call this in the middle of the
+        # wait, which Python resumes when the handler returns.
+        if threading.get_ident() != self._delivering:
             with contextlib.suppress(OSError):  # the socket's buffer is full, so the thread wakes anyway
                 self._wake_sender.send(b"\0")
 
@@ -234,5 +238,7 @@ class TurnWaits:
 
 
 def _text(result: Any) -> bytes:
-    failed = isinstance(result, Exception) or result.status == ERROR
-    return b"" if failed else result.get_value(0, 0)
+    if isinstance(result, Exception) or result.status == ERROR:
+        return b""
+    text: bytes = result.get_value(0, 0)
+    return text
