@@ -98,5 +98,8 @@ def test_a_wrong_limit_is_refused(api: Api) -> None:
         for wrong in ({"calls": 0}, {"calls": 1.5}, {"calls": 1, "per_s": 0}, {"calls": 1, "per_s": "60"}):
             with pytest.raises(Misuse, match=r"calls|per_s"):
                 hf.rate_limit("api", **wrong)
+        for name in ("", None, b"api"):
+            with pytest.raises(Misuse, match="a name must be"):
+                hf.rate_limit(name, 1)
 
     api.run(scenario)

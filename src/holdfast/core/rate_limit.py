@@ -40,7 +40,7 @@ def rules(engine: Capabilities, name: str, calls: int, per_s: float) -> RateLimi
             f"allows per period), not {shown(calls)}"
         )
     check_ttl(engine, per_s, "per_s")
-    return RateLimitRules(Turnstile("semaphore", check_name(f"rate:{name}"), calls), per_s)
+    return RateLimitRules(Turnstile("semaphore", check_name(f"rate:{check_name(name)}"), calls), per_s)
 
 
 def _new_permit(session: Session, rules: RateLimitRules) -> ClaimState:
