@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import contextlib
 import functools
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, get_args
 
 from ..contract import Capabilities
 from ..errors import HoldfastError, LeaseLost, Misuse, OutcomeUnknown, StaleToken, Unavailable, shown
-from ..model import NEVER_S, Turnstile, check_name
+from ..model import NEVER_S, ClaimView, Turnstile, check_name
 from . import cell as cells
 from . import changes
 from .cell import CellOpening
@@ -263,7 +264,7 @@ class LeadershipBase(LeaseBase):
 
 async def leader(session: Session, rules: ElectionRules, timeout_s: float | None = None) -> Leader | None:
     """Return the present leader of an election, or None if there is none."""
-    return (await _look(session, rules.turnstile, deadline(session.runtime, timeout_s)))[0]
+    return (await read_state(session, rules.turnstile, deadline(session.runtime, timeout_s))).leader
 
 
 async def candidates(session: Session, rules: ElectionRules, timeout_s: float | None) -> list[Candidate]:
@@ -284,17 +285,37 @@ def watch(session: Session, rules: ElectionRules) -> Watch[Leader | None]:
     return Watch(session, rules.turnstile, functools.partial(_look, session, rules.turnstile))
 
 
-async def _look(session: Session, turnstile: Turnstile, give_up_at: float = NEVER_S) -> tuple[Leader | None, float]:
+async def _look(session: Session, turnstile: Turnstile) -> tuple[Leader | None, float]:
+    state = await read_state(session, turnstile)
+    return state.leader, state.first_end_s
+
+
+class ElectionState(NamedTuple):
+    """The leader of an election and the candidates that wait behind it, as one read of the queue showed them.
+
+    ``first_end_s`` is the number of seconds until the first of their leases expires, unless it is renewed.
+    """
+
+    leader: Leader | None
+    waiting: Sequence[ClaimView]
+    first_end_s: float
+
+
+async def read_state(session: Session, turnstile: Turnstile, give_up_at: float = NEVER_S) -> ElectionState:
+    """Read from the engine who leads an election, and which candidates wait."""
     # Read the stored description of the leader before the election's queue, so that the queue shows whether the process
     # that wrote the description still leads.
     record = LeadershipRecord.load((await cells.read(session, turnstile.address, (), True, give_up_at)).value)
     snapshot = await session.call(session.engine.look(turnstile), give_up_at)
+    leader = _leader_of(snapshot.admitted[0], record, session.runtime.wall()) if snapshot.admitted else None
     end_s = min((claim.remaining_s for claim in snapshot.claims), default=NEVER_S)
-    for claim in snapshot.admitted:
-        if record is None or record.token != claim.token:
-            # A new leader may not have written its record yet, so the stored record may be missing or
-            # describe the previous leader.
-            return Leader(claim.id, claim.owner, claim.payload, claim.token), end_s
-        age_s = max(0.0, session.runtime.wall() - record.since)
-        return Leader(claim.id, claim.owner, record.payload, claim.token, record.since, age_s, record.state), end_s
-    return None, end_s
+    return ElectionState(leader, snapshot.waiting, end_s)
+
+
+def _leader_of(claim: ClaimView, record: LeadershipRecord | None, wall: float) -> Leader:
+    if record is None or record.token != claim.token:
+        # A new leader may not have written its record yet, so the stored record may be missing or
+        # describe the previous leader.
+        return Leader(claim.id, claim.owner, claim.payload, claim.token)
+    age_s = max(0.0, wall - record.since)
+    return Leader(claim.id, claim.owner, record.payload, claim.token, record.since, age_s, record.state)

@@ -215,9 +215,7 @@ class _Asking:
         return any(self._to is None or is_named(self._to, owner) for owner in seen.waiting.values())
 
     async def _look(self) -> tuple[_QueueState, float]:
-        leader = await election.leader(self._session, self._rules)
-        snapshot = await self._session.call(self._session.engine.look(self._rules.turnstile))
-        end_s = min((claim.remaining_s for claim in snapshot.claims), default=NEVER_S)
+        leader, waiting, end_s = await election.read_state(self._session, self._rules.turnstile)
         began = leader is not None and leader.since is not None
         if leader is not None and not began:
             # A newly elected leader still has to record that it has started. That step sends no
@@ -226,7 +224,7 @@ class _Asking:
         # The request for the leader to resign has a lease, which can expire, for example during a server outage. Treat
         # an expired request as not made, so that it is sent again.
         asked = "" if self._request is None or self._request.ended else self._asked
-        return _QueueState(leader, began, {claim.id: claim.owner for claim in snapshot.waiting}, asked), end_s
+        return _QueueState(leader, began, {claim.id: claim.owner for claim in waiting}, asked), end_s
 
     async def _ask(self, leader: Leader) -> None:
         await self.withdraw()
