@@ -141,12 +141,9 @@ class Assigner(PartitionObserver):
         try:
             opening = await cells.open_cell(session, self._group.address, claim_state)
             assignment = loaded(opening.value, self._group.capacity)
-            members = [worker.id for worker in assignment.workers if worker.id]
-            if self.member_id in members:
+            if any(worker.id == self.member_id for worker in assignment.workers if worker.id):
                 assignment = assignment.with_loads(loads)
-                has_shares = len(members) > intervals.WATCHERS
-                changes = stored_shares.written(assignment, opening.version + 1) if has_shares else []
-                await cells.put(session, opening, assignment.dump(), changes)
+                await self._write(opening, assignment)
             self._store(assignment)
             self._compare()
         finally:
@@ -171,9 +168,7 @@ class Assigner(PartitionObserver):
             if change is not None:
                 self.known = change(before)
             assignment = self._next(why)
-            has_shares = len(self._present) > intervals.WATCHERS
-            changes = stored_shares.written(assignment, opening.version + 1) if has_shares else []
-            await cells.put(session, opening, assignment.dump(), changes)
+            has_shares = await self._write(opening, assignment)
             self._warn_of_ownerless(before, assignment)
             self._store(assignment)
             self._compare()
@@ -181,6 +176,15 @@ class Assigner(PartitionObserver):
         finally:
             with contextlib.suppress(LeaseLost):
                 await session.release(claim_state)
+
+    async def _write(self, opening: cells.CellOpening, assignment: Assignment) -> bool:
+        """Store ``assignment`` on the engine. Return whether each member's partitions were also stored separately,
+        which is done for large groups, so that most members need not read the whole assignment.
+        """
+        has_shares = sum(bool(worker.id) for worker in assignment.workers) > intervals.WATCHERS
+        changes = stored_shares.written(assignment, opening.version + 1) if has_shares else []
+        await cells.put(self._session, opening, assignment.dump(), changes)
+        return has_shares
 
     def _warn_of_ownerless(self, before: Assignment, after: Assignment) -> None:
         """Log a warning about partitions that have an owner in ``before`` but none in ``after``, because every process
