@@ -13,8 +13,9 @@ from typing import Any
 from ...contract import AsyncLink, BlockingLink, Capabilities, Request
 from ...model import CellReply, CellSnapshot, Change, Claim, ClaimStatus, Fence, Page, Snapshot, Turnstile
 from ..common.batches import by_turnstile
+from .async_links import AsyncZooKeeperLink
 from .cells import check_size
-from .links import AsyncZooKeeperLink, ClaimOperation, ZooKeeperLink
+from .links import ClaimOperation, ZooKeeperLink
 from .listing import list_page, list_turnstiles, look
 from .queue import node_name
 from .state import Operation, SessionState
