@@ -260,8 +260,8 @@ class StatusCollector:
         self._view_at = began + max(EVERY_S, self._add_cost("look", len(some), began) / PART_SHARE)
 
     async def _read_next(self) -> None:
-        """Read the status of the next batch of partitions and locks, among those that no
-        browser is currently displaying.
+        """Read the status of the next batch of partitions, and of those locks that no browser page is
+        currently displaying.
         """
         began = self._runtime.now()
         some = [self._to_read.popleft() for _ in range(min(BATCH, len(self._to_read)))]

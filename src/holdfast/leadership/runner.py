@@ -149,7 +149,8 @@ class LeaderRunner:
 
     def _holds_off(self, term: LeadershipTerm) -> bool:
         """If the previous leader died without resigning, wait ``hold_off_s`` seconds, since its command may still be
-        running. Return whether this process is still the leader.
+        running. Return whether this process may start its command: it still leads, and was not asked to stop or
+        to hand over.
         """
         if self._policy.hold_off_s and term.silent:
             self._tell(f"{term.silent} led before and did not resign: holding off for {self._policy.hold_off_s:g} s")

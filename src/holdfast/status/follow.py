@@ -119,7 +119,9 @@ class StatusFollower:
         return self._session.runtime.wall()
 
     async def _watch(self, view: Overview) -> None:
-        """Subscribe to changes of the groups and partitions in the status ``view``, and unsubscribe from all others."""
+        """Subscribe to changes of the elections, groups and sets of partitions in the status ``view``, and
+        unsubscribe from all others.
+        """
         if not self._session.engine.capabilities.signals:
             return
         there = {turnstile.address: turnstile for turnstile in view.announcing}

@@ -120,8 +120,7 @@ class OwnClaim:
         self.watches: dict[bytes, Any] = {}
 
     def renew(self, at: float) -> None:
-        """Record that this lock request was renewed at the time ``at``, which moves its expiry forward."""
-        # `at` is the time at which the renewal was requested.
+        """Move the expiry of this lock request forward, after a renewal that was sent at the time ``at``."""
         self.end = at + self.lease.length_s
 
 

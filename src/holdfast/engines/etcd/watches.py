@@ -209,7 +209,9 @@ class KeyWatches:
             watch.on_events(response.events, response.revision)
 
     def _restart(self, watch: KeyWatch) -> None:
-        """Restart a watch from the current revision, because etcd has compacted away the revisions that it needed."""
+        """Restart a watch from the current revision, because etcd has compacted away or lost the revisions
+        that the watch needed.
+        """
         old_id = watch.id
         self._send(lambda: unwatch(old_id))
         del self._watches[old_id]

@@ -99,9 +99,8 @@ def _write_back(size: int, keys: bytes, has: Sequence[int], stamp: cells.Stamp) 
     the ``size`` nodes has it.
 
     ``has`` lists the nodes that already have this content, ``stamp`` is its version stamp, and ``keys``
-    are the cell's Redis keys.
+    are the cell's Redis keys. Return whether a majority of the nodes has the content afterwards.
     """
-    # Return whether a majority of the nodes has this content afterwards.
     content = yield from cells.content_of(size, keys, has, stamp)
     if content is None:
         return False

@@ -64,7 +64,7 @@ def _script(body: str) -> Script:
 
 
 # Each script below runs on one Redis server, and reads or writes a cell (a value that only a lock's holder
-# may write). The first four arguments always identify the writer: the lock's address, the fencing token, the
+# may write). Except in READ, the first four arguments identify the writer: the lock's address, the fencing token, the
 # id of the lock request, and how many times that holder has opened the cell. The comment on each script
 # lists only its other arguments.
 

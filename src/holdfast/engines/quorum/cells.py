@@ -19,6 +19,7 @@ from .rounds import (
     Operation,
     QuorumRound,
     Replies,
+    acks_are_decided,
     answered_by,
     at_once,
     check_majority,
@@ -26,7 +27,6 @@ from .rounds import (
     count_answers,
     count_missing,
     everywhere,
-    is_acknowledged,
     majority,
     majority_error,
     parts,
@@ -185,7 +185,7 @@ def _commit(
         restore = call_of(scripts.RESTORE, keys, [*fence_of(fence), b"%d" % version, *content.body(op=False)])
         bodies.update(dict.fromkeys(lacks, restore))
 
-    replies = yield QuorumRound(bodies, is_acknowledged)
+    replies = yield QuorumRound(bodies, acks_are_decided)
     if count_acks(replies) < majority(size):
         if count_answers(replies) >= majority(size):
             raise OutcomeUnknown(
@@ -226,7 +226,6 @@ def content_of(size: int, keys: bytes, has: Sequence[int], stamp: Stamp) -> Oper
     """Fetch the version ``stamp`` of a cell (a stored value) from the Redis servers listed in ``has``. Return its
     content, or None if none of them still has that version.
     """
-    # `stamp` identifies the wanted version. `has` lists the servers to ask, which had that version a moment ago.
 
     def copies(replies: Replies) -> list[CellContent]:
         return [one for reply in replies if parts(reply) and (one := CellContent.of(parts(reply))).stamp == stamp]
@@ -296,8 +295,7 @@ def _catch_up(
     """Copy a cell (a replicated value) from the Redis servers in ``done``, which have applied the write ``put``, to
     those in ``behind``, which have missed an earlier write.
     """
-    # Return the servers in `behind` that have confirmed storing the copy. The copy is read from
-    # one of the servers in `done`.
+    # Return the servers in `behind` that have confirmed storing the copy.
     fence = put.fence
     content = yield from content_of(size, keys, done, (fence.token, fence.opening, version, put.op_id.encode()))
     if content is None:

@@ -42,6 +42,7 @@ from .rounds import (
     Operation,
     QuorumRound,
     Replies,
+    acks_are_decided,
     answered_by,
     at_once,
     check_majority,
@@ -49,7 +50,6 @@ from .rounds import (
     count_answers,
     count_missing,
     everywhere,
-    is_acknowledged,
     is_answer,
     majority,
     majority_error,
@@ -162,11 +162,9 @@ def take(size: int, requests: ClaimRequests, waits: bool, random: Callable[[], f
 
 def write_back(size: int, requests: ClaimRequests, highest: int) -> Operation[int | None]:
     """Write the highest of the numbers that the Redis servers proposed back to a majority of them, which makes
-    it the lock's fencing token.
+    it the lock's fencing token. Return that token, or None if fewer than a majority have stored it.
     """
-    # Returns `highest`, which is now the lock's fencing token, or None if fewer than a majority of
-    # the servers have stored it.
-    replies = yield QuorumRound(everywhere(size, requests.mark(highest)), is_acknowledged)
+    replies = yield QuorumRound(everywhere(size, requests.mark(highest)), acks_are_decided)
     return highest if count_acks(replies) >= majority(size) else None
 
 

@@ -111,7 +111,7 @@ def count_acks(replies: Replies) -> int:
     return replies.count(1)
 
 
-def is_acknowledged(replies: Replies) -> bool:
+def acks_are_decided(replies: Replies) -> bool:
     """Return whether a request's outcome is decided: a majority of the servers has confirmed it, or no longer can."""
     needed, acks = majority(len(replies)), count_acks(replies)
     return acks >= needed or acks + count_missing(replies) < needed

@@ -263,7 +263,7 @@ def _longest(path: str, mounts: list[tuple[str, str]]) -> str:
     """Return the type of the file system that ``path`` is on, or '' if unknown. It is the type of the longest matching
     mount point in ``mounts``.
     """
-    # `mounts` has pairs of a mount point and a type. The longest mount point that contains the path counts.
+    # `mounts` has pairs of a mount point and a file system type.
     found = [(len(point), order, kind) for order, (point, kind) in enumerate(mounts)
              if path == point or path.startswith(point.rstrip("/") + "/")]  # fmt: skip
     return max(found, default=(0, 0, ""))[2]

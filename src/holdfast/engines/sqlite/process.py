@@ -208,9 +208,8 @@ class SqliteProcess:
 
     def opened(self, timeout_s: float) -> SignalSocket:
         """Return the socket on which this client exchanges lock notifications with other processes, after making sure
-        that the SQLite file is open.
+        that the SQLite file is open. The first call creates the socket.
         """
-        # The first call creates the socket and opens the SQLite file.
         signal_socket = self._socket or self._open(timeout_s)
         if signal_socket is None:
             raise Unavailable(f"there is no file {self._path}")

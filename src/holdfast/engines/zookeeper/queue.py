@@ -45,10 +45,9 @@ class QueuedClaim(NamedTuple):
 
 
 def claim_prefix(turnstile: Turnstile, claim: Claim) -> str:
-    """Return the name, without its sequence number, of the ZooKeeper node that represents a
-    request in a lock's queue.
+    """Return the name of the ZooKeeper node that represents a request in a lock's queue, without the sequence
+    number that the server appends.
     """
-    # The server appends a sequence number.
     announces = "a" if turnstile.announces else "-"
     return f"{_CLAIM}{turnstile.capacity}!{claim.weight}!{announces}!{node_name(claim.id)}!"
 

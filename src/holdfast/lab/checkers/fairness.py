@@ -69,8 +69,7 @@ class _Queues:
         """Record which waiting lock requests were overtaken by the new acquisition ``began``. A request is overtaken if
         it is now blocked by requests that were made after it.
         """
-        # `began` is the acquisition that has just happened, `holding` lists the lock's current holders, and
-        # `most` is the lock's capacity.
+        # `holding` lists the lock's current holders, and `most` is the lock's capacity.
         number = self.number.get(began.id, 0)
         for waiter in self.waiting.get(began.key, {}).values():
             if waiter.overtaken_by or number <= waiter.place:

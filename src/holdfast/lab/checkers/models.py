@@ -79,7 +79,6 @@ class Model(Protocol):
         """Apply a recorded operation to the model's ``state``, and return the new state. Return None if the operation
         could not have returned its recorded result in that state.
         """
-        # `state` is the modelled value before the operation.
         ...
 
     def over(self, state: State, operation: HistoryOperation) -> bool:

@@ -73,7 +73,7 @@ class HandOver(NamedTuple):
 
     @property
     def length_s(self) -> float:
-        """The number of seconds from the lock becoming free until the next waiting process acquired it."""
+        """The number of seconds for which the lock was free while a process waited to acquire it."""
         return self.end - self.start
 
 
@@ -101,17 +101,14 @@ class ReportFigures:
         return [one.end - one.start for some in self.waited.values() for one in some if one.end < math.inf]
 
     def storm_windows(self) -> tuple[int, list[int]]:
-        """Return the number of successful operations per time window during the part of the test in
-        which faults were injected.
+        """Return the index of a test's first time window with a successful operation, and the number of successful
+        operations in each window from that one until all injected faults were healed.
         """
-        # Return the index of the first time window with a successful operation, and the counts from that window until
-        # all injected faults were healed.
         first = next((number for number, count in enumerate(self.successes) if count), 0)
         return first, self.successes[first : math.ceil(self.storm_s / WINDOW_S)]
 
     def standstill(self) -> tuple[float, float]:
-        """Return the beginning and the length in seconds of the longest period without a successful operation."""
-        # The start time is in seconds, too.
+        """Return the start and the length, both in seconds, of the longest period without a successful operation."""
         first, windows = self.storm_windows()
         longest = run = end = 0
         for number, count in enumerate(windows, first + 1):

@@ -42,7 +42,7 @@ FAULTS = {
 class StormPlan:
     """The settings of a storm: a test in which several processes use locks while random faults are injected."""
 
-    # `seconds` is the duration of the whole test.
+    # `seconds` is how long faults are injected. The test then goes on for a while without faults.
 
     workloads: tuple[str, ...]
     faults: tuple[str, ...]

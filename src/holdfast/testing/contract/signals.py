@@ -98,9 +98,9 @@ def test_who_takes_over_from_the_dead_while_others_wait_is_wanted_too(seats: Cal
         successor.enter(place, f"b{number}")
         last.enter(place, "c")
         if last.admitted(place) == ["a"]:
-            # On a busy machine, the 1 s lease of "a" may expire before both other clients have queued. Then
-            # try again with a new lock.
             break
+        # On a busy machine, the 1 s lease of "a" may expire before both other clients have queued. Then
+        # try again with a new lock.
         number += 1
         place = Turnstile("lock", f"left {number}", 1)
     eventually(lambda: last.state(place, "c") is State.WAITING and last.admitted(place) == [f"b{number}"])
