@@ -130,8 +130,26 @@ def test_an_item_that_is_back_brings_no_other_back(fleet: Fleet) -> None:
     assert Counter(fleet.ran) - before == Counter([b"bad"])
 
 
+def fail_in_turn(fleet: Fleet, first: bytes, second: bytes) -> None:
+    """Run two items at once, of which the second fails only after the first has stopped the job."""
+    gate, records = fleet.gate(), fleet.store("reader")
+    both = 'while [ "$(wc -l < "$0")" -lt 2 ]; do sleep 0.01; done'
+    fails = fleet.logging(f'{both}; [ "$1" = {first.decode()} ] || {{ {gate.line}; }}; false')
+    running = fleet.start(fleet.member([first, second], fails, retry=0, workers=2, partitions=1))
+    until(lambda: (state := records.state()) is not None and bool(state.stop))
+    gate.open()
+    assert running.result().failed == 2
+    fleet.log.unlink()
+
+
+def test_an_item_that_failed_while_the_job_was_stopping_can_be_taken_out_of_the_input(fleet: Fleet) -> None:
+    fail_in_turn(fleet, b"first", b"second")
+    assert fleet.member([b"new"], partitions=1).run().failed == 0
+    assert fleet.ran == [b"new"]
+
+
 def test_while_a_member_still_reads_its_input_items_that_failed_wait(fleet: Fleet) -> None:
-    fleet.member([b"bad", b"kept"], ("false", "{}"), retry=0, workers=2, partitions=1).run()
+    fail_in_turn(fleet, b"bad", b"kept")
     given = JobInput([b"new"], is_complete=False)
     running = fleet.start(fleet.member(given=given, partitions=1))
     until(lambda: b"new" in fleet.ran)

@@ -158,9 +158,7 @@ class JobMember:
                 _start(thread)
             self._follow()
             if self._summary.status == "failed":
-                codes, state = self._runner.stopped_by, self._partitions.state
-                if codes:
-                    self._records.change_notes(state, lambda notes: notes.with_failures(codes))
+                self._note_failures()
                 # Mark the job as stopped on the engine right away, so that the other processes need not wait for the
                 # commands that are still running here.
                 self._records.stop(self._partitions.state.session, self._summary.why)
@@ -168,6 +166,7 @@ class JobMember:
             self._leave(threads, share)
         if self._error is not None:
             raise self._error
+        self._note_failures()  # Commands that were still running when the job stopped may have failed, too.
         state = self._partitions.state
         counters = self._records.count(state)
         if self._summary.status == "finished" and self._runner.is_unused and counters == before:
@@ -176,6 +175,15 @@ class JobMember:
             self._check.report_finished(state, counters)
         else:
             summarize(self._summary, self._records, state, counters)
+
+    def _note_failures(self) -> None:
+        """Store which items have stopped the job since the last call, so that a later run can leave them out if its
+        input no longer has them.
+        """
+        failed = self._runner.stopped_by
+        codes = {id: failed.pop(id) for id in list(failed)}
+        if codes:
+            self._records.change_notes(self._partitions.state, lambda notes: notes.with_failures(codes))
 
     def _join(self, state: JobState) -> Share:
         """Join the group of processes that work on the job, and return this process's share of the job's partitions."""

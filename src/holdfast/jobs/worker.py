@@ -53,7 +53,7 @@ class ItemRunner:
     ) -> None:
         self.is_unused = True  # stays True until the job's command is run for the first time
         self.earlier = EarlierFailures()
-        self.stopped_by: dict[str, int] = {}  # maps the id of each item that stopped the job to its exit code
+        self.stopped_by: dict[str, int] = {}  # exit codes, by id, of items that stopped the job; not yet stored
         self._records = records
         self._command = command
         self._settings = settings
