@@ -124,6 +124,24 @@ def test_a_client_that_waits_for_long_is_notified(queue: Queue, monkeypatch: pyt
     pass_through(leases)
 
 
+def test_a_client_whose_request_was_rolled_back_is_not_told_of_an_earlier_turn(queue: Queue) -> None:
+    queue.server.sql(
+        """
+        CREATE SEQUENCE public.updates;
+        CREATE FUNCTION public.fail_once() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+          IF nextval('public.updates') = 1 THEN RAISE deadlock_detected; END IF;
+          RETURN NULL;
+        END $$;
+        CREATE TRIGGER fail_once BEFORE UPDATE ON holdfast.turnstile EXECUTE FUNCTION public.fail_once()
+        """
+    )
+    try:
+        queue.clients[-1].acquire().result(PATIENCE_S).release()
+    finally:
+        queue.server.sql("DROP FUNCTION public.fail_once CASCADE; DROP SEQUENCE public.updates")
+    pass_through(queue.join())
+
+
 def test_a_signal_handler_wakes_the_waiting_thread_that_it_runs_in(monkeypatch: pytest.MonkeyPatch) -> None:
     waits, mailbox, signal = turns.TurnWaits(Mock()), ThreadMailbox(), Signal(NUDGE, "claim")
     turn = waits._turns[""] = turns.TurnWait()

@@ -124,7 +124,12 @@ class TurnWaits:
             # Each connection holds only one at a time, so release the previous one first. Its lock request has
             # ended, or can continue without it.
             calls.insert(0, release_turn_lock(connection))
-        return connection.exchange(calls, timeout_s, last=(AWAIT_TURN, (address, b"%d" % (WAIT_S * 1000))))[-1]
+        reply = connection.exchange(calls, timeout_s, last=(AWAIT_TURN, (address, b"%d" % (WAIT_S * 1000))))[-1]
+        if not _waits_for_turn(_text(reply)) and not connection.closed:
+            # Discard the result of `await_turn`, which runs even after an error. A later wait on this connection would
+            # take that result for its own, and could believe that it has the lock.
+            connection.finish(UNLOCK_S)
+        return reply
 
     def entered(self, turn: TurnWait, call: Call, connection: PostgresConnection, reply: bytes) -> bool:
         _, token, _, _, *more = reply.split()
@@ -132,11 +137,9 @@ class TurnWaits:
         if more:
             turn.claim = call[1][1] or b""
             connection.turn = TurnLock(turn.claim, more[0], token)
-            if more[1] != b"0":
+            if _waits_for_turn(reply):
                 turn.connection = connection
-                return True
-        connection.finish(UNLOCK_S)
-        return False
+        return turn.connection is not None
 
     def forget(self, turn: TurnWait) -> None:
         if self._turns.get("") is turn:
@@ -235,6 +238,11 @@ class TurnWaits:
     def close_sockets(self) -> None:
         self._wake_receiver.close()
         self._wake_sender.close()
+
+
+def _waits_for_turn(reply: bytes) -> bool:
+    """Return whether a reply of the SQL function ``enter_in_turn`` names a claim whose turn lock to wait for."""
+    return reply.split()[5:] not in ([], [b"0"])
 
 
 def _text(result: Any) -> bytes:
