@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 from observer import Observer
@@ -16,6 +16,7 @@ from peer import OLDER_RELEASE, Peer
 import holdfast
 from holdfast.engines.postgres import turns
 from holdfast.engines.postgres.connecting import ready_sockets
+from holdfast.engines.postgres.schema import LEAVE
 from holdfast.errors import HoldfastError
 from holdfast.lab.servers import eventually
 from holdfast.lab.servers.postgres import PostgresServer
@@ -159,6 +160,19 @@ def test_a_signal_handler_wakes_the_waiting_thread_that_it_runs_in(monkeypatch: 
     with silent, other_end, closing(waits):
         assert mailbox.read(waits, PATIENCE_S) == signal
     assert woken == [True]
+
+
+def test_a_connection_belongs_to_its_waiting_thread_even_if_another_thread_ends_the_claim() -> None:
+    pool, reader = MagicMock(closed=False), object()
+    with closing(turns.TurnWaits(pool)) as waits:
+        turn = waits._turns[""] = turns.TurnWait()
+        turn.claim, turn.connection = b"claim", Mock()
+        assert waits.begin(reader)
+        waits.take_holder((LEAVE, (b"lock:x", b"claim")))
+        assert not waits.is_busy, "other threads read from busy connections"
+        pool.closed = True
+        waits.end(reader)
+        pool.discard.assert_called_once_with(turn.connection)
 
 
 def test_clients_of_an_older_release_stand_in_the_same_queue(queue: Queue) -> None:

@@ -146,13 +146,16 @@ class TurnWaits:
             self._turns.clear()
             if turn.connection is not None:
                 self._busy.append(turn.connection)
+                if self._pool.closed:
+                    self._discard_busy()
 
     # The following methods are used when this client leaves a lock's queue.
 
     def take_holder(self, call: Call) -> PostgresConnection | None:
         claim = call[1][1]
         turn = self._turns.get("")
-        if turn is not None and turn.claim == claim:
+        if turn is not None and turn.claim == claim and turn.reader is None:
+            # A thread that has begun to wait still uses the connection, and gives it up itself in `end`.
             self.forget(turn)
         for connection in self._pool:
             if connection.turn is not None and connection.turn.claim == claim:
@@ -230,9 +233,13 @@ class TurnWaits:
                     self._busy.remove(connection)
                     self._pool.give_back(connection)
 
+    def _discard_busy(self) -> None:
+        with contextlib.suppress(IndexError):  # `pop` raises this once the list is empty
+            while True:
+                self._pool.discard(self._busy.pop())
+
     def close(self) -> None:
-        while self._busy:
-            self._pool.discard(self._busy.pop())
+        self._discard_busy()
         self.close_sockets()
 
     def close_sockets(self) -> None:
