@@ -37,7 +37,8 @@ def test_a_frozen_clock_stops_no_renewal_ends_no_lease_and_delays_no_timeout(
     events: list[str] = []
 
     with (
-        freezegun.freeze_time("2020-02-02") as frozen,
+        # If another test has imported kubernetes, freezegun would load its lazy modules, fail, and leave time frozen.
+        freezegun.freeze_time("2020-02-02", ignore=["kubernetes"]) as frozen,
         holdfast.connect(url, hooks=[lambda event: events.append(event.kind)]) as hf,
         holdfast.connect(url) as other,
         hf.lock("x", ttl_s=600) as lease,
