@@ -292,7 +292,7 @@ class QuorumLink:
         self._votes.receive(*said)
 
     async def watch(self, turnstile: Turnstile, timeout_s: float) -> None:
-        raise Unsupported("the quorum engine has no groups, so their changes cannot be watched")
+        raise Unsupported("the quorum engine has no groups, so changes of membership cannot be watched")
 
     async def unwatch(self, turnstile: Turnstile) -> None:
         return

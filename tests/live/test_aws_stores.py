@@ -172,7 +172,7 @@ def test_a_store_without_conditional_writes_is_refused(minio_session: S3Server) 
     session = boto3.Session()
     refuse(session, "s3", "PutObject", 501, "NotImplemented", 1)
     store = s3.S3Store(session, minio_session.bucket, "plain", endpoint=minio_session.endpoint, addressing="path")
-    with holdfast.connect(store) as hf, pytest.raises(Unsupported, match="no conditional writes"):
+    with holdfast.connect(store) as hf, pytest.raises(Unsupported, match="does not support conditional writes"):
         hf.lock("x").acquire()
 
 
@@ -208,13 +208,13 @@ def test_keys_of_all_partitions_are_listed_in_order(dynamodb_url: str, monkeypat
     ("url", "says"),
     [
         ("dynamodb://key:secret@eu-west-1/locks", "has no password: boto3 finds the credentials"),
-        ("dynamodb://eu-west-1/a/b", "is no name of a table"),
-        ("dynamodb://eu-west-1/locks?create=1", "create= is true or false"),
-        ("dynamodb://eu-west-1/locks?endpoint=127.0.0.1:8000", "endpoint= is a URL"),
+        ("dynamodb://eu-west-1/a/b", "is not a valid DynamoDB table name"),
+        ("dynamodb://eu-west-1/locks?create=1", "create= must be true or false"),
+        ("dynamodb://eu-west-1/locks?endpoint=127.0.0.1:8000", "endpoint= must be a URL"),
         ("dynamodb://eu-west-1/locks?region=x", "has no option 'region'"),
-        ("s3:///locks", "is no name of a bucket"),
-        ("s3://Locks", "is no name of a bucket"),
-        ("s3://locks?addressing=dns", "addressing= is path"),
+        ("s3:///locks", "is not a valid S3 bucket name"),
+        ("s3://Locks", "is not a valid S3 bucket name"),
+        ("s3://locks?addressing=dns", "addressing= must be 'path'"),
     ],
 )
 def test_a_wrong_url_is_refused_with_what_would_be_right(url: str, says: str) -> None:

@@ -192,7 +192,7 @@ def test_what_cannot_be_locked_is_misuse_that_says_what_is_right() -> None:
         locked(hf, "x", on_busy="raise")  # type: ignore[arg-type]
     with pytest.raises(Misuse, match="timeout_s"):
         locked(hf, "x", timeout_s=-3)
-    with pytest.raises(Misuse, match="no parameter"):
+    with pytest.raises(Misuse, match="is not a parameter"):
         locked(hf, "x:{user}")(lambda: None)
     with pytest.raises(Misuse, match="@locked"):
         current_lease()

@@ -31,7 +31,7 @@ WRONG_CALLS: list[tuple[tuple[str, ...], int, str]] = [
     (("run", "x" * 513, *CMD), 2, "this one has 513"),
     (("run", "\udcff", *CMD), 2, "surrogate"),
     (("run", "y", "--namespace", "n" * 513, *CMD), 2, "namespace"),
-    (("each", "", *EACH), 2, "a job's name has 1 to 512 bytes"),
+    (("each", "", *EACH), 2, "a job's name must be 1 to 512 bytes"),
     (("each", "\udcff", *EACH), 2, "the job"),
     # times
     (("run", "y", "--ttl", "0", *CMD), 2, "ttl_s must be 0.01 seconds or more on sqlite"),
@@ -80,7 +80,7 @@ WRONG_CALLS: list[tuple[tuple[str, ...], int, str]] = [
     (("run", "y", "-n", "--", "touch", "ran"), 2, "to give up at once, as flock -n does, use --timeout 0"),
     (("lead", "y", "--state", "/no/folder/x", *CMD), 2, "the state file /no/folder/x cannot be written: No such file"),
     (("run", "y", "-s", "-n", "2", *CMD), 2, "--shared, --exclusive and -n exclude one another"),
-    (("run", "y", "--engine", "memory://", *CMD), 2, "the memory engine reaches one process"),
+    (("run", "y", "--engine", "memory://", *CMD), 2, "the memory engine shares locks within one process only"),
     (("status", "--engine", "redis://[::1"), 2, "redis-py rejects"),
     (("status", "--engine", "redis://h/?no_such_option=1"), 2, "no_such_option"),
     (("demo", "--engine", "redsi://localhost"), 2, "no engine is called 'redsi'"),

@@ -139,7 +139,7 @@ def test_ctrl_c_at_a_terminal_reaches_all_and_is_told_by_none(on: Commands) -> N
         (("--rounds", "0"), 2, "--rounds"),
         (("--inside-ms", "-1"), 2, "--inside-ms"),
         (("--inside-ms", "nan"), 2, "--inside-ms"),
-        (("--engine", "memory://"), 2, "reaches one process"),
+        (("--engine", "memory://"), 2, "shares locks within one process only"),
         (("--engine", "redsi://x"), 2, "no engine is called 'redsi'"),
         (("--engine", "sqlite:///dev/null"), 2, "takes the path of one"),
         (("--chart", "no/such/folder.svg"), 1, "no/such/folder.svg: No such file or directory"),

@@ -65,7 +65,7 @@ def answered(*arguments: str, keys: bytes = b"") -> list[bytes]:
 
 def complaints(stderr: bytes) -> list[str]:
     """Lines on stderr, but for the one that says that the kernel in C was not built."""
-    return [line for line in stderr.decode().splitlines() if not line.startswith("holdfast: the kernel in C")]
+    return [line for line in stderr.decode().splitlines() if not line.startswith("holdfast: the C extension")]
 
 
 def rows(lines: Sequence[bytes], fields: int) -> list[list[bytes]]:
@@ -376,16 +376,19 @@ def test_pictures_are_drawn_with_and_without_keys(paths: bytes, tmp_path: Path) 
         (("place", "--nodes", "a,b", "--points", "many"), "'many' is not a valid integer"),
         (("place", "--nodes", "a,b", "--algorithm", "jump", "--points", "3"), "jump has no option points"),
         (("place", "--nodes", "{weights}", "--algorithm", "jump"), "Jump supports no weights"),
-        (("place", "--nodes", "a,b", "--replicas", "3"), "--replicas 3 of 2 nodes"),
-        (("place", "--nodes", "a,b", "--replicas", "2", "--exclude", "a"), "--replicas 2 of 1 nodes"),
+        (("place", "--nodes", "a,b", "--replicas", "3"), "--replicas 3 is more than the number of available nodes (2)"),
+        (
+            ("place", "--nodes", "a,b", "--replicas", "2", "--exclude", "a"),
+            "--replicas 2 is more than the number of available nodes (1)",
+        ),
         (("place", "--nodes", "a,b", "--exclude", "c"), "there is no node 'c'"),
-        (("place", "--nodes", "{tab}"), r"the name 'a\tb' has a tab or a newline in it"),
+        (("place", "--nodes", "{tab}"), r"the name 'a\tb' contains a tab or a newline"),
         (("place", "--nodes", "{newer}"), "{newer}: a placement's data has version 99"),
         (("plan", "--before", "a,b"), "Missing option '--after'"),
         (("plan", "--before", "a,b", "--after", "{points}"), "points is 160 before and 50 after"),
         (
             ("plan", "--before", "a,b", "--after", "a,b", "--replicas", "3"),
-            "replicas must be a whole number from 1 to the 2",
+            "replicas must be a whole number from 1 to 2 (the number of nodes)",
         ),
     ],
 )

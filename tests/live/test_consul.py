@@ -35,7 +35,7 @@ def test_an_agent_that_is_killed_forgets_no_lock_and_knows_its_clients_by_tokens
         ("consul://", "host or port"),
         ("consul://h?ca=file", "write consuls://"),
         ("consuls://h?token=x", "has no option 'token'"),
-        ("consuls://h?verify=never", "verify= is yes or no"),
+        ("consuls://h?verify=never", "verify= must be yes or no"),
     ],
 )
 def test_a_wrong_url_is_refused_without_showing_its_token(url: str, says: str) -> None:

@@ -367,7 +367,7 @@ def test_an_admin_server_is_believed_where_it_is_this_zookeeper_s(
         finally:
             admin.shutdown()
     assert (server.says.get("forceSync") == "no") == (whose == "admin")
-    assert ("is not its admin server" in server.unread.get("forceSync", "")) == (whose == "other")
+    assert ("is not the admin server of this" in server.unread.get("forceSync", "")) == (whose == "other")
 
 
 # -- PostgreSQL

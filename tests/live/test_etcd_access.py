@@ -274,8 +274,8 @@ def _old_server(listener: socket.socket, release: bytes = b"3.3.25", goes_away: 
         ("etcds://a?key=x", "add cert="),
         ("etcds://a?verify=maybe", "verify must be yes or no"),
         ("etcd://ann:s3cret:x@@a:b", "is not a host"),
-        ("etcd://ann:s3cret?x@a", "in a password / ? @ as %2F"),
-        ("etcd://ann:x?s3cret@a", "in a password / ? @ as %2F"),
+        ("etcd://ann:s3cret?x@a", "in a password, write / as %2F, ? as %3F and @ as %40"),
+        ("etcd://ann:x?s3cret@a", "in a password, write / as %2F, ? as %3F and @ as %40"),
     ],
 )
 def test_a_bad_url_is_refused_when_the_client_is_made(url: str, says: str) -> None:

@@ -51,7 +51,10 @@ def test_python_redis_lock_s_objects_serve_one_holder_and_not_again_after_a_loss
         assert client.pttl("lock:x") == -1
         with pytest.raises(redis_lock.AlreadyAcquired):
             lock.acquire()
-        with pytest.raises(holdfast.Misuse, match="function that makes a new one"), holdfast.connect("memory://") as hf:
+        with (
+            pytest.raises(holdfast.Misuse, match="function that makes a new lock object"),
+            holdfast.connect("memory://") as hf,
+        ):
             holdfast.Both(lock, hf.lock("x")).acquire()
         assert client.exists("lock:x"), "it is still the other's"
         lock.release()

@@ -147,7 +147,7 @@ def test_a_holder_that_others_look_at_all_the_time_renews(mysql_url: str) -> Non
 @pytest.mark.parametrize(
     ("ending", "message"),
     [
-        ("/", "ends with the name of the database"),
+        ("/", "must end with the name of the database"),
         ("/x@y", "%40"),
         ("/test?charset=utf8", "no option 'charset'"),
         ("/test?table=a-b", "plain name"),

@@ -127,7 +127,7 @@ def test_out_of_memory_refuses_who_comes_in_one_clear_error_and_lets_others_rene
     set_patience(newcomer, 1.0)
     server.client.config_set("maxmemory", "1")
     for refused in (newcomer.lock("new").acquire, newcomer.lock("x").acquire):
-        with pytest.raises(Unavailable, match=r"did not serve enter.*out of memory.*raise maxmemory"):
+        with pytest.raises(Unavailable, match=r"did not serve the enter request.*out of memory.*raise maxmemory"):
             refused()
     renew_now(patient)
     renewed(lease, client)

@@ -175,7 +175,7 @@ def test_all_keys_are_found_though_a_node_is_away(
         assert sorted(set(everything(store, "scan"))) == KEYS
         assert store.count() == len(KEYS)
         five.servers[1].pause()
-        with pytest.raises(Unavailable, match="too few nodes answer to find all keys"):
+        with pytest.raises(Unavailable, match="cannot list all keys, because too few nodes answer"):
             store.count()
     finally:
         for server in five.servers[:2]:

@@ -238,7 +238,7 @@ def test_a_store_is_not_founded_on_nodes_that_are_not_all_there(
     nodes: QuorumServers, client: holdfast.sync.Client, name: str, new_store: NewStore
 ) -> None:
     nodes.servers[2].kill()
-    with pytest.raises(Unavailable, match="n2 did not answer"):
+    with pytest.raises(Unavailable, match="did not answer: n2;"):
         StoreAdmin.create(client, name, some(nodes, 0, 1, 2))
     with pytest.raises(Misuse, match="there is no store"):
         new_store().get("k")
@@ -277,7 +277,7 @@ def test_a_plan_that_is_out_of_date_is_refused(nodes: QuorumServers, client: hol
 
 def test_nodes_of_a_list_do_not_change(nodes: QuorumServers) -> None:
     map = StoreMap.static(some(nodes, 0, 1, 2))
-    with pytest.raises(Misuse, match="whose nodes cannot change"):
+    with pytest.raises(Misuse, match="store's nodes cannot change"):
         StoreAdmin(None, "store", map=map).apply()
 
 

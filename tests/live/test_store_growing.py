@@ -38,6 +38,6 @@ def test_an_engine_takes_over_the_list_in_code_and_then_nodes_can_be_added(tmp_p
             assert store.get_many(["k1", "k2", "k3"]) == {"k1": b"by the engine", "k2": b"by the list", "k3": b"3"}
             assert len(store.map().nodes) == 4
             assert store.count() == len(VALUES)
-            with pytest.raises(Misuse, match=r"an engine has their list now: use ShardedStore\(holdfast"):
+            with pytest.raises(Misuse, match=r"is out of date; replace that list with ShardedStore\(holdfast"):
                 listed.set("k1", b"late")
             assert store.get("k1") == b"by the engine"

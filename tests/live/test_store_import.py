@@ -35,13 +35,19 @@ def test_an_export_has_the_same_items_when_it_is_read() -> None:
 @pytest.mark.parametrize(
     ("change", "says"),
     [
-        (lambda lines: lines[:-1], "cut off, or changed: it has 3 keys, and its last line is missing"),
-        (lambda lines: [*lines[:2], *lines[3:]], "it has 2 keys, and its last line says 3"),
+        (lambda lines: lines[:-1], "cut off, or changed: it has 3 keys, but its last line, .*, is missing"),
+        (lambda lines: [*lines[:2], *lines[3:]], "it has 2 keys, but its last line, .*, says 3"),
         (lambda lines: [b'{"holdfast_store_export": 2}', *lines[1:]], "has layout 2, of a newer release"),
-        (lambda lines: [*lines[:1], b"user:7", *lines[1:]], "line 2 is not of an export"),
-        (lambda lines: [*lines[:1], b'{"key": "k"}', *lines[1:]], "line 2 is not of an export"),
-        (lambda lines: [*lines[:1], b'{"key": "k", "value64": "%"}', *lines[1:]], "line 2 is not of an export"),
-        (lambda lines: [*lines[:1], b"[1]", *lines[1:]], "line 2 is not of an export"),
+        (lambda lines: [*lines[:1], b"user:7", *lines[1:]], "line 2 is not in the format that `holdfast store export`"),
+        (
+            lambda lines: [*lines[:1], b'{"key": "k"}', *lines[1:]],
+            "line 2 is not in the format that `holdfast store export`",
+        ),
+        (
+            lambda lines: [*lines[:1], b'{"key": "k", "value64": "%"}', *lines[1:]],
+            "line 2 is not in the format that `holdfast store export`",
+        ),
+        (lambda lines: [*lines[:1], b"[1]", *lines[1:]], "line 2 is not in the format that `holdfast store export`"),
         (lambda lines: [], "it has 0 keys"),
     ],
 )

@@ -121,7 +121,7 @@ def test_without_a_stdin_it_asks_nobody(on: Commands, engine: str, code: int) ->
     done = on.run("storm", "--out", "out", *options, preexec_fn=lambda: os.close(0))  # as by `<&-`
     assert done.code == code, done.out + done.err
     assert "Traceback" not in done.err
-    assert code == 0 or "there is no terminal to ask on" in done.complaint
+    assert code == 0 or "there is no terminal to ask for confirmation" in done.complaint
 
 
 # -- nothing is left behind

@@ -59,7 +59,7 @@ def test_another_thread_may_release_the_lease_but_not_through_the_lock(engine: M
     with sync.Client(engine) as hf, ThreadPoolExecutor(1) as pool:
         lock = hf.lock("x")
         lease = lock.acquire()
-        with pytest.raises(Misuse, match=r"release\(\) of that lease"):
+        with pytest.raises(Misuse, match=r"release\(\) on its lease"):
             pool.submit(lock.release).result()
         assert lease.is_held
         assert pool.submit(lock.try_acquire).result() is None
@@ -102,7 +102,7 @@ def test_another_task_may_release_the_lease_but_not_through_the_lock() -> None:
     async def scenario(hf: AsyncFakeClient) -> None:
         lock = hf.lock("x")
         lease = await lock.acquire()
-        with pytest.raises(Misuse, match=r"release\(\) of that lease"):
+        with pytest.raises(Misuse, match=r"release\(\) on its lease"):
             await asyncio.create_task(lock.release())
         await asyncio.create_task(lease.release())
         assert not hf.engine.queues

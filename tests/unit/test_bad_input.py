@@ -187,7 +187,7 @@ def test_a_network_file_system_is_refused_by_name(tmp_path: Path, monkeypatch: p
     monkeypatch.setattr(Path, "read_text", with_a_mount)
     error = refused(tmp_path / "holdfast.db")
     assert isinstance(error, Unsupported)
-    assert f"is on {kind}" in str(error)
+    assert f"is on a file system of type {kind}" in str(error)
     assert "use a local disk" in str(error)
     assert list(tmp_path.iterdir()) == []
 

@@ -104,7 +104,7 @@ def test_what_makes_no_sense_is_refused(api: Api) -> None:
             await go(both.release())
         with pytest.raises(Misuse, match="reentrant"):
             both_of(api, hf.lock("old"), hf.lock("new", reentrant=True))
-        with pytest.raises(Misuse, match="are both"):
+        with pytest.raises(Misuse, match="old and new are the same lock"):
             both_of(api, hf.lock("new"), hf.lock("new"))
         with pytest.raises(Misuse, match="new lock"):
             both_of(api, hf.lock("old"), other_api.client().lock("new"))

@@ -89,10 +89,10 @@ def test_an_answer_is_one_of_those_that_are_known() -> None:
 @pytest.mark.parametrize(
     ("question", "text", "says"),
     [
-        (SIDE, "up", "'up' is not one of left, right"),
-        (SIDE, "", "'' is not one of left, right"),
-        (SIDE, "nothing", "'nothing' is not one of left, right"),
-        (FAULTS, "a,c", "'c' is not one of a, b, nothing"),
+        (SIDE, "up", "'up' is not one of the valid answers: left, right"),
+        (SIDE, "", "'' is not one of the valid answers: left, right"),
+        (SIDE, "nothing", "'nothing' is not one of the valid answers: left, right"),
+        (FAULTS, "a,c", "'c' is not one of the valid answers: a, b, nothing"),
         (COUNT, "0", "from 1 to 10, not 0"),
         (COUNT, "2.5", "a whole number, not '2.5'"),
         (Question("s", "?", default=0.0), "nan", "from 0 to 1e+09, not nan"),
@@ -106,7 +106,10 @@ def test_what_is_no_answer_is_told_with_what_is_known(question: Question, text: 
 
 
 def test_what_has_no_default_is_asked_for_by_its_flag() -> None:
-    with pytest.raises(Misuse, match=r"^add --which-side left\|right \(Where\?\); all other flags have defaults"):
+    with pytest.raises(
+        Misuse,
+        match=r"^a required flag is missing: add --which-side left\|right \(Where\?\); all other flags have defaults",
+    ):
         with_defaults([FAULTS, SIDE, COUNT], {"faults": frozenset({"a"})})
     assert with_defaults([FAULTS, SIDE, COUNT], {"which_side": "left"}) == {
         "faults": frozenset(), "which_side": "left", "count": 3,

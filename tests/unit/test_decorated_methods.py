@@ -121,7 +121,7 @@ def test_a_call_without_the_argument_that_the_name_needs_is_refused(api: Api) ->
             ran.append(options)
 
         function = hf.lock("invoice:{pk}")(api.function(body))
-        with pytest.raises(Misuse, match=r"\{pk\} in the name 'invoice:\{pk\}' is no argument of this call"):
+        with pytest.raises(Misuse, match=r"\{pk\} in the lock name 'invoice:\{pk\}' matches no argument of this call"):
             await go(function("request"))
         with pytest.raises(TypeError, match="request"):
             await go(function(pk=1))
@@ -134,7 +134,7 @@ def test_a_call_without_the_argument_that_the_name_needs_is_refused(api: Api) ->
 @pytest.mark.parametrize("name", ["{invoice.number}", "{invoice[number]}", "{invoice:d}"])
 def test_a_name_that_does_not_fit_the_argument_is_refused(api: Api, name: str) -> None:
     async def scenario(hf: Any) -> None:
-        with pytest.raises(Misuse, match="does not fit the arguments of"):
+        with pytest.raises(Misuse, match="cannot be filled from the arguments of"):
             await go(hf.lock(name)(api.function(lambda invoice: None))({}))
 
     api.run(scenario)
@@ -179,7 +179,7 @@ def test_a_blocking_lock_refuses_a_coroutine_that_would_run_without_it() -> None
         return 1
 
     decorated = hf.lock("x")(passes_on(report))
-    with pytest.raises(Misuse, match=r"returned a coroutine: use a lock of holdfast\.aio"):
+    with pytest.raises(Misuse, match=r"returned a coroutine, .*: use a lock of holdfast\.aio"):
         decorated()
     runs_it = functools.wraps(report)(lambda: asyncio.run(report()))
     assert hf.lock("x")(runs_it)() == 1

@@ -337,7 +337,7 @@ def test_a_document_that_would_be_too_large_is_refused_with_its_size() -> None:
     one = Machine(Small())
     fence = Fence("lock:x", 5, "a", 1)
     version = one.call(one.engine.open("c", fence)).version
-    with pytest.raises(Misuse, match="this store takes 5,000"):
+    with pytest.raises(Misuse, match="this store allows at most 5,000"):
         one.call(one.engine.put("c", fence, version, "op", b"v" * 5000, []))
 
 

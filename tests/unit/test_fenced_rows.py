@@ -305,7 +305,7 @@ def test_only_statements_that_have_a_fence_are_taken(engine: Engine) -> None:
     with Session(engine) as session:
         with pytest.raises(Misuse, match="takes an UPDATE or DELETE statement, not Select"):
             execute_fenced(session, select(Invoice), 8)  # type: ignore[call-overload]
-        with pytest.raises(Misuse, match="the fence of Refund is in the table of its base class"):
+        with pytest.raises(Misuse, match="the 'fence' column of Refund is in the table of its base class"):
             execute_fenced(session, update(Refund).values(reason="x"), 8)
         with pytest.raises(Misuse, match="has no column fence"):
             execute_fenced(session, delete(Shop), 8)

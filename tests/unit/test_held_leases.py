@@ -117,7 +117,7 @@ def test_what_an_ended_thread_or_task_left_any_other_may_release(api: Api, optio
             await apart(api, lock.acquire)
             assert await go(hf.other().lock("x").try_acquire()) is None
             await go(lock.release())
-            with pytest.raises(Misuse, match="holds no lock:x"):
+            with pytest.raises(Misuse, match="does not hold lock:x"):
                 await go(lock.release())
         async with held(lock):
             pass
@@ -161,7 +161,7 @@ def test_a_block_may_end_in_another_thread_than_it_began_in() -> None:
         first.submit(blocks[1].__exit__, None, None, None).result()
         assert not engine.queues
         for pool in (first, second):
-            with pytest.raises(Misuse, match="holds no semaphore:x"):
+            with pytest.raises(Misuse, match="does not hold semaphore:x"):
                 pool.submit(hf.semaphore("x", 2).release).result()
 
 
@@ -194,7 +194,7 @@ def test_the_end_of_a_block_that_was_given_back_within_releases_no_other_threads
         lock.__enter__()
         lock.release()
         theirs = pool.submit(lock.__enter__).result()
-        with pytest.raises(Misuse, match="holds no lock:x"):
+        with pytest.raises(Misuse, match="does not hold lock:x"):
             lock.__exit__(None, None, None)
         assert theirs.is_held
         pool.submit(lock.__exit__, None, None, None).result()

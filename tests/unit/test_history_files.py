@@ -52,9 +52,9 @@ def test_a_line_that_its_killed_writer_left_unfinished_is_told_and_left_out(tmp_
         ('{"what": "calm"}', "'at' must be a number of seconds, not None"),
         ('{"at": true, "what": "calm"}', "not True"),
         ('{"at": NaN, "what": "calm"}', "not nan"),
-        ('{"at": 1, "what": "aks"}', "'what' must be one of start, ask, "),
-        ('{"at": 1, "what": ["ask"]}', "'what' must be one of start, ask, "),
-        ('{"at": 1, "what": "ask", "who": "a", "key": "k"}', "an event of kind 'ask' must have 'id'"),
+        ('{"at": 1, "what": "aks"}', "'what' of a recorded event must be one of start, ask, "),
+        ('{"at": 1, "what": ["ask"]}', "'what' of a recorded event must be one of start, ask, "),
+        ('{"at": 1, "what": "ask", "who": "a", "key": "k"}', "an event of kind 'ask' must have the field 'id'"),
         ('{"at": 1, "what": "ask", "who": "a", "key": "k", "id": [1]}', "must be text or a whole number, not [1]"),
         ('{"at": 1, "what": "own", "who": "a", "key": "k", "id": 1, "token": "5"}', "must be a whole number, not '5'"),
         (

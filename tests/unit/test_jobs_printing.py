@@ -104,7 +104,7 @@ def test_an_item_whose_output_does_not_fit_on_the_disk_is_not_done(
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr("holdfast.jobs.capturing.write", full)
-    with pytest.raises(HoldfastError, match="No space left on device; TMPDIR can name another folder"):
+    with pytest.raises(HoldfastError, match="No space left on device; set TMPDIR to use another folder"):
         fleet.member(lines(1), ("sh", "-c", "seq 100000", "{}"), printer=OutputPrinter()).run()
     assert not fleet.records()
 

@@ -500,7 +500,7 @@ def test_without_the_kernel_in_c_all_is_the_same_and_the_log_says_so_once() -> N
     ran = subprocess.run([sys.executable, "-c", WITHOUT], capture_output=True, text=True, timeout=60, check=True)
     before, after = ran.stderr.split("imported\n")
     assert before == ""
-    assert after.count("holdfast.placement: the kernel in C is missing") == 1
+    assert after.count("holdfast.placement: the C extension for consistent hashing is missing") == 1
     ring = placement.HashRing(["a", "b", "c"])
     ring.add_node("d")
     assert ran.stdout == f"{ring.locate(range(100))} {ring.fingerprint()}\n"

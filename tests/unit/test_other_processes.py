@@ -78,7 +78,7 @@ def test_what_no_other_process_could_use_is_refused_with_the_reason(sqlite_url: 
     client.close()
     with pytest.raises(Misuse, match="was closed"):
         pickle.dumps(client)
-    with pytest.raises(Misuse, match="functions of a module"):
+    with pytest.raises(Misuse, match="module-level functions"):
         pickle.dumps(holdfast.connect(sqlite_url, hooks=[lambda event: None]))
     with pytest.raises(Unsupported, match="this process alone"):
         pickle.dumps(holdfast.connect("memory://"))

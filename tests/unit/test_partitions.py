@@ -147,11 +147,13 @@ def test_a_short_outage_moves_nothing(api: Api, ledger: Ledger) -> None:
 def test_members_who_disagree_on_the_count_are_refused(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         first = await go(hf.partitions("p", 8).join())
-        with pytest.raises(Misuse, match=r"'p' must use the same count: it is 9 here, but 8 is used by \S+$"):
+        with pytest.raises(
+            Misuse, match=r"'p' must use the same count: it is 9 in this process, but 8 is used by \S+$"
+        ):
             await go(hf.other().partitions("p", 9).join())
         another = hf.other().partitions("p", 9)
         for call in (another.rebalance, another.owners, another.assignment):  # the first would spoil what is agreed on
-            with pytest.raises(Misuse, match=r"it is 9 here, but 8 is used by \S+$"):
+            with pytest.raises(Misuse, match=r"it is 9 in this process, but 8 is used by \S+$"):
                 await go(call())
         await go(hf.clock.advance(1))
         assert set(first.owned) == set(range(8))

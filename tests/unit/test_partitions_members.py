@@ -145,9 +145,9 @@ def test_a_senior_member_that_does_nothing_is_stepped_in_for(api: Api) -> None:
     [
         ({"weight": 0}, "weight must be a whole number from 1"),
         ({"weight": 1.5}, "weight must be a whole number from 1"),
-        ({"grace_s": 5}, "also give name="),
+        ({"grace_s": 5}, "also pass name="),
         ({"grace_s": -1, "name": "w"}, "grace_s must be from 0"),
-        ({"name": ""}, "member's name has 1 to 512 bytes"),
+        ({"name": ""}, "member's name must be 1 to 512 bytes"),
         ({"revoke_timeout_s": 0}, "revoke_timeout_s must be a finite number"),
         ({"payload": b"x" * 5000}, "payload must be at most 4096 bytes, not 5000"),
         ({"payload": "10.0.0.7"}, "payload must be bytes, not str"),
@@ -250,7 +250,7 @@ def test_who_has_read_events_and_leaves_lets_go_of_all(api: Api, caplog: pytest.
         assert event.kind == "ASSIGNED", "one is being worked on, and three are not read yet"
         await go(share.leave())
         assert await go(hf.partitions("p", 4).owners()) == {}
-        assert "without its user" not in caplog.text
+        assert "the application has not finished" not in caplog.text
 
     api.run(scenario)
 

@@ -421,9 +421,9 @@ def spoiled(data: dict[str, Any], path: str, value: Any) -> dict[str, Any]:
     ("path", "value", "told"),
     [
         ("version", 2, "upgrade"),
-        ("version", "1", "whole number"),
-        ("steps", None, "lacks 'steps'"),
-        ("steps.0.to", None, "lacks 'to'"),
+        ("version", "1", "positive integer"),
+        ("steps", None, "lacks the field 'steps'"),
+        ("steps.0.to", None, "lacks the field 'to'"),
         ("steps.0.to", 7, "node name must be text"),
         ("steps.0.first", "12", "16 hexadecimal digits"),
         ("steps.0.last", "zzzzzzzzzzzzzzzz", "step 0"),
@@ -459,7 +459,7 @@ def test_a_plan_needs_nodes_on_both_sides_and_no_more_copies_than_there_are_node
         with pytest.raises(Misuse, match=f"no nodes {when}"):
             before.plan(after)
     for bad in (0, 3, -1, 1.5, True, "2"):
-        with pytest.raises(Misuse, match="replicas must be a whole number from 1 to the 2 nodes"):
+        with pytest.raises(Misuse, match=r"replicas must be a whole number from 1 to 2 \(the number of nodes\)"):
             ring.plan(ring, replicas=bad)  # type: ignore[arg-type]
     with pytest.raises(Misuse, match="keys must be a collection"):
         ring.plan(ring, keys="user:7")
@@ -476,7 +476,7 @@ def test_progress_that_this_plan_cannot_have_is_refused_at_once() -> None:
 
 @pytest.mark.parametrize("n", [0, 3, True, 1.0])
 def test_arcs_of_more_nodes_than_there_are_are_refused(n: Any) -> None:
-    with pytest.raises(Misuse, match="from 1 to the 2 nodes"):
+    with pytest.raises(Misuse, match=r"from 1 to 2 \(the number of nodes\)"):
         HashRing(["a", "b"]).arcs(n)
     with pytest.raises(Misuse, match="no nodes"):
         HashRing().arcs()

@@ -62,7 +62,9 @@ def test_a_call_that_fails_is_sent_again_after_growing_pauses(runtime: Runtime) 
 
 def test_a_call_gives_up_when_its_patience_is_over_and_says_how_often_it_tried(runtime: Runtime) -> None:
     runtime.down = True
-    with pytest.raises(Unavailable, match=r"memory did not serve ping \(tried 1\d times in 5\.0 s\): scripted"):
+    with pytest.raises(
+        Unavailable, match=r"memory did not serve the ping request \(tried 1\d times in 5\.0 s\): scripted"
+    ):
         drive(runtime.session.call(runtime.engine.ping()))
     assert START_S + 4 < runtime.time <= START_S + 5
 

@@ -118,7 +118,9 @@ def test_a_waiter_goes_on_asking_for_signals(runtime: Faulty) -> None:
 def test_a_waiter_that_gets_no_signals_for_its_patience_leaves_with_one_clear_error(runtime: Faulty) -> None:
     runtime.deaf_until = START_S + 60
     runtime.ask(runtime.engine.enter(LOCK, Claim("other", 1, 60.0), False))
-    with pytest.raises(Unavailable, match=r"memory did not serve signals \(tried 1\d times in 5\.0 s\): scripted"):
+    with pytest.raises(
+        Unavailable, match=r"memory did not serve the signals request \(tried 1\d times in 5\.0 s\): scripted"
+    ):
         drive(lease.acquire(runtime.session, lease.new_claim_state(runtime.session, LockSpec(LOCK)), Queue(), None))
     assert [claim.id for claim in runtime.look().claims] == ["other"]
     assert not runtime.session.renewer.unreleased

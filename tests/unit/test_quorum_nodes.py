@@ -88,7 +88,7 @@ def test_an_address_that_makes_no_quorum_is_refused(url: str, says: str) -> None
 
 
 def test_an_even_number_of_hosts_warns() -> None:
-    with pytest.warns(UserWarning, match="4 nodes survives no more losses than one of 3"):
+    with pytest.warns(UserWarning, match="4 nodes tolerates no more server failures than one of 3"):
         holdfast.connect("redis+quorum://a,b,c,d").close()
 
 

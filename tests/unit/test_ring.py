@@ -512,7 +512,7 @@ def test_a_number_of_replicas_that_makes_no_sense_is_refused(n: Any) -> None:
 
 def test_excluding_too_many_is_refused() -> None:
     ring = HashRing(["a", "b", "c"])
-    with pytest.raises(Misuse, match="the 2 nodes there are that are not excluded"):
+    with pytest.raises(Misuse, match=r"from 1 to 2 \(the number of nodes that are not excluded\)"):
         ring.get_nodes("key", 3, exclude=["a", "stranger"])
     with pytest.raises(Misuse, match="every node"):
         ring.get_node("key", exclude=iter("abc"))
@@ -554,8 +554,8 @@ def test_a_duplicate_and_an_unknown_node_are_refused() -> None:
     ("change", "says"),
     [
         ({"version": 2}, "version 2"),
-        ({"version": "1"}, "whole number"),
-        ({"version": True}, "whole number"),
+        ({"version": "1"}, "positive integer"),
+        ({"version": True}, "positive integer"),
         ({"algorithm": "maglev"}, "maglev"),
         ({"hash": "crc32"}, "crc32"),
         ({"points": 0}, "points"),

@@ -283,14 +283,14 @@ def test_no_lease_is_called_over_before_it_was_seen_what_the_helper_renewed() ->
 @pytest.mark.parametrize("connect", [holdfast.connect, aio.connect])
 def test_who_cannot_be_helped_is_told_why(connect: Any) -> None:
     for url, why in (
-        ("memory://", "exists in this process alone"),
+        ("memory://", "exist in this process alone"),
         ("zookeeper://127.0.0.1:1", "no other process can renew"),
         ("etcd://127.0.0.1:1", "no other process can renew"),
         ("postgresql://127.0.0.1:1/x?ends_with_connection=true", "no other process can renew"),
     ):
         with pytest.raises(Unsupported, match=why):
             connect(url, renewer="process")
-    with pytest.raises(Misuse, match="'here' or 'process'"):
+    with pytest.raises(Misuse, match="'here' for this process or 'process' for"):
         connect("memory://", renewer="thread")
     for hang_s in (0, -1.0, float("inf"), float("nan"), True, "30"):
         with pytest.raises(Misuse, match="hang_s"):
@@ -334,7 +334,7 @@ def test_a_process_that_cannot_go_on_says_why(tmp_path: Any, caplog: pytest.LogC
         with client.lock("x", ttl_s=60.0):
             eventually(lambda: helper._child.code is not None)
             helper.beat()
-    assert "but to another in the program" in caplog.text
+    assert "but to another in the main program" in caplog.text
 
 
 def test_the_process_loads_neither_api_nor_asyncio_of_itself() -> None:

@@ -411,7 +411,7 @@ def test_each_taking_opens_its_cell_anew_and_shuts_out_the_one_before(api: Api) 
         async with held(lock) as first:
             early = await go(cell.open(first))
             await go(early.put(b"one"))
-        with pytest.raises(LeaseLost, match="released before"):
+        with pytest.raises(LeaseLost, match="was already released"):
             await go(cell.open(first))
         async with held(lock) as second:
             late = await go(cell.open(second))

@@ -287,7 +287,7 @@ def test_a_node_of_another_store_is_refused(nodes: Nodes) -> None:
     after = one_more(nodes, before)
     serving(nodes, StoreMap("other", "another", {"f": after["f"]}, replicas=1, write=1, read=1))
     book = MemoryMapCell(before)
-    with pytest.raises(Misuse, match="node f keeps the data of another store"):
+    with pytest.raises(Misuse, match="node f, because it keeps the data of another store"):
         drive(DataMover(MemoryAccess(nodes, before), book, wall=lambda: nodes.now_s).begin(after))
     assert not book.written
 
@@ -300,7 +300,9 @@ def test_a_move_that_does_not_get_on_says_why_and_is_gone_on_with_later(nodes: N
     mover = DataMover(MemoryAccess(nodes, before), book, wall=lambda: nodes.now_s, patience_s=3.0)
     drive(mover.begin(one_more(nodes, before)))
     nodes.down.update("ab")
-    with pytest.raises(Unavailable, match=r"too few nodes know the new epoch 2: .*a.* did not answer"):
+    with pytest.raises(
+        Unavailable, match=r"too few nodes know the new epoch 2 .* cannot continue: .*a.* did not answer"
+    ):
         drive(mover.carry_out())
     nodes.down.clear()
     drive(mover.carry_out())

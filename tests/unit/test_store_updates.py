@@ -251,7 +251,7 @@ def test_clients_of_a_strict_store_take_turns() -> None:
     key = RecordKey(nodes.map.partition(K), K)
     turn = one.run(turns.take(one.registers._context.begin(one.until()), key))
     asked = len(nodes.asked)
-    with pytest.raises(Unavailable, match="nothing was written, since other clients changed the key all the time"):
+    with pytest.raises(Unavailable, match="nothing was written, since other clients kept changing the key"):
         other.run(turns.take(other.registers._context.begin(nodes.now_s + 0.5), key))
     assert len(nodes.asked) - asked < 60, "it does not ask all the time"
     one.run(turns.end(turn))

@@ -56,7 +56,7 @@ def call(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Callable[[
         (lambda s: s.get_many("a", "b"), "put the keys into a list"),
         (lambda s: s.incr("n", amount=2), "the number to add is by"),
         (lambda s: s.update({"k": b"v"}), r"set_many\(values\)"),
-        (lambda s: s.update("k", b"v"), "change must be a function that returns the value, not b'v'; set writes"),
+        (lambda s: s.update("k", b"v"), "change must be a function that returns the value, not b'v'; to write a fixed"),
         (lambda s: s.get_or_fill("k", b"v"), "fill must be a function"),
         (lambda s: s.cas("k", b"v", None), "write version=…"),
         (lambda s: s.get_many(None), "keys must be a list of keys, not None"),
@@ -69,8 +69,8 @@ def call(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Callable[[
         (lambda s: s.get_or_fill("k", bytes, lock=True), "lock must be a client from holdfast.connect"),
         (lambda s: s.get_or_fill("k", bytes, wait_s="3"), "wait_s must be a number of seconds"),
         (lambda s: s.scan(0), "prefix is the beginning of keys"),
-        (lambda s: s.restore([("k", b"v", float("nan"))]), "expires_at is a Unix time"),
-        (lambda s: s.restore([("k", b"v", float("inf"))]), "expires_at is a Unix time"),
+        (lambda s: s.restore([("k", b"v", float("nan"))]), "expires_at must be a Unix time"),
+        (lambda s: s.restore([("k", b"v", float("inf"))]), "expires_at must be a Unix time"),
         (lambda s: s.restore(None), r"takes the items of export\(\)"),
         (lambda s: s.keys("user:*"), "the beginning of keys, not a pattern: write 'user:'"),
         (lambda s: s.scan(match="user:*"), "the beginning of the keys, prefix"),
@@ -87,7 +87,7 @@ def call(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Callable[[
         (lambda s: "k" in s, r"get\(key\) is not None"),
         (list, r"use scan\(\)"),
         (len, r"use count\(\)"),
-        (lambda s: s.setex("k", 60, b"v"), r"a store has no setex: set\(key, value, ttl_s=seconds\)"),
+        (lambda s: s.setex("k", 60, b"v"), r"store has no setex\(\) method: use set\(key, value, ttl_s=seconds\)"),
         (lambda s: s.expire("k", 60), "gives a value another lifetime"),
         (lambda s: s.hset("k", "field", b"v"), "serialize the whole structure"),
         (lambda s: s.pipeline(), r"get_many\(keys\) and set_many\(values\)"),
@@ -124,9 +124,9 @@ def test_a_store_is_true_and_has_only_its_own_methods(call: Callable[[Callable[[
 
 def test_a_store_is_closed_by_the_method_of_its_api(tmp_path: Path) -> None:
     nodes = [f"sqlite:///{tmp_path}/{name}.db" for name in "abc"]
-    with pytest.raises(Misuse, match=r"no close: on asyncio it is aclose\(\)"):
+    with pytest.raises(Misuse, match=r"no close\(\) method: with asyncio, use aclose\(\)"):
         aio.ShardedStore(nodes).close()
-    with pytest.raises(Misuse, match=r"here it is close\(\)"):
+    with pytest.raises(Misuse, match=r"with the blocking API, use close\(\)"):
         holdfast.ShardedStore(nodes).aclose()
 
 

@@ -44,7 +44,7 @@ def test_an_empty_setting_is_no_engine(monkeypatch: pytest.MonkeyPatch, empty: s
         ("zookeeper://h?ttl_s=5&ttl_s=9", "two values for the option 'ttl_s'"),
         ("zookeeper://h?ttl_s=5&TTL_S=9", "knows no option TTL_S"),
         ("zookeeper://h;i", "'h;i' is not a host"),
-        ("zookeeper://h/locks,i/locks", "the chroot comes once"),
+        ("zookeeper://h/locks,i/locks", "must give the chroot only once"),
         ("postgresql://h/db?schema=a&schema=b", "two values for the option 'schema'"),
         ("postgresql://h/db?sslmode=require&sslmode=disable", "two values for the option 'sslmode'"),
     ],

@@ -99,8 +99,8 @@ def command(
         raise Misuse("--exclude names all nodes: leave at least one")
     if replicas > len(placement) - len(down):
         raise Misuse(
-            f"--replicas {replicas} is more than the {len(placement) - len(down)} nodes available: a key "
-            "cannot have more copies than nodes"
+            f"--replicas {replicas} is more than the number of available nodes ({len(placement) - len(down)}): "
+            "a key cannot have more copies than nodes"
         )
     if not summary and not as_json:
         check_separators(placement.nodes)

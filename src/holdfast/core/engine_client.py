@@ -118,7 +118,7 @@ class EngineClient:
             now = self.runtime.now()
             if now >= give_up_at:
                 engine = self.engine.capabilities.engine
-                tried = f"tried {attempts} times in {now - started:.1f} s"
+                tried = f"tried {'once' if attempts == 1 else f'{attempts} times'} in {now - started:.1f} s"
                 raise Unavailable(f"{engine} did not serve the {operation} request ({tried}): {error}") from error
             pause_s = min(1.0, 0.01 * 2**attempts) * (0.5 + self.runtime.random() / 2)
             await self.runtime.sleep(min(pause_s, give_up_at - now))

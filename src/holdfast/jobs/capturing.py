@@ -163,7 +163,7 @@ class CapturedOutput:
 def cannot_keep(error: OSError) -> HoldfastError:
     """Return the exception to raise if a command's output cannot be saved in a temporary file because of ``error``."""
     return HoldfastError(
-        f"the output of CMD cannot be kept in a temporary file: {error.strerror}; TMPDIR can name another folder"
+        f"the output of CMD cannot be kept in a temporary file: {error.strerror}; set TMPDIR to use another folder"
     )
 
 

@@ -256,11 +256,11 @@ def check(event: Event) -> None:
         raise ValueError(f"the field 'what' of a recorded event must be one of {', '.join(KINDS)}, not {what!r}")
     for name, types in kind.items():
         if name not in event:
-            raise ValueError(
-                f"an event of kind {what!r} must have {name!r}, but this field is missing from the recorded event"
-            )
+            raise ValueError(f"an event of kind {what!r} must have the field {name!r}")
         if types is not ANY and type(event[name]) not in types:
-            raise ValueError(f"the field {name!r} of a {what!r} event must be {_names(types)}, not {event[name]!r}")
+            raise ValueError(
+                f"the field {name!r} of an event of kind {what!r} must be {_names(types)}, not {event[name]!r}"
+            )
     for name, types in OPTIONAL.items():
         value = event.get(name)
         if value is not None and type(value) not in types:

@@ -139,7 +139,7 @@ def _warn_once() -> None:
     import logging
 
     logging.getLogger("holdfast.placement").warning(
-        "holdfast's C extension for consistent hashing is missing: it could not be built when holdfast was "
+        "the C extension for consistent hashing is missing: it could not be built when holdfast was "
         "installed. Placements give the same results without it, but lookups are ten times slower, or a "
         "hundred times if the package xxhash is missing too"
     )

@@ -55,7 +55,7 @@ def checked_fields(data: object, what: str, *required: str, optional: str = "") 
     """
     fields = checked_mapping(data, what)
     if missing := set(required) - fields.keys():
-        raise Misuse(f"{what} lacks {', '.join(sorted(missing))}; these fields are required")
+        raise Misuse(f"{what} lacks {', '.join(sorted(missing))}, which it must have")
     if unknown := fields.keys() - {*required, optional}:
         raise Misuse(
             f"{what} has unknown fields: {', '.join(sorted(map(repr, unknown)))}; remove them or check their spelling"

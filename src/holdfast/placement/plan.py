@@ -233,17 +233,16 @@ class Plan:
             raise Misuse(f"a plan's saved data lacks the field {missing}") from None
         except (TypeError, AttributeError) as wrong:
             raise Misuse(
-                "the migration plan cannot be loaded, because this is not a plan's data as written by "
-                f"Plan.to_dict(): {wrong}"
+                f"the plan cannot be loaded, because this is not a plan's data as written by Plan.to_dict(): {wrong}"
             ) from None
         for count in (replicas, copies, 0 if keys is None else keys):
             if not is_whole(count) or count < 0:
                 raise Misuse(
-                    "the fields replicas, copies and keys of a saved rebalancing plan must be non-negative "
+                    "the fields replicas, copies and keys of a saved plan must be non-negative "
                     f"whole numbers, not {shown(count)}"
                 )
         if isinstance(ideal, bool) or not isinstance(ideal, int | float):
-            raise Misuse(f"the field ideal must be a number in a saved migration plan, not {shown(ideal)}")
+            raise Misuse(f"the field ideal must be a number in a saved plan, not {shown(ideal)}")
         hasher_of(texts["hash"])
         if keys is None:
             _check_order(cast(tuple[RangeStep, ...], steps))
@@ -319,7 +318,7 @@ def _read_step(number: int, data: Mapping[str, Any], ranges: bool) -> Step:
             return RangeStep(number, source, target, drop, _read_hash(data["first"]), _read_hash(data["last"]))
         keys = tuple(_read_key(key) for key in data["keys"])
     except ValueError as wrong:
-        raise Misuse(f"step {number} of the saved rebalancing plan has an invalid hash or key: {wrong}") from None
+        raise Misuse(f"step {number} of the saved plan has an invalid hash or key: {wrong}") from None
     return KeyStep(number, source, target, drop, keys)
 
 
@@ -340,7 +339,5 @@ def _check_order(steps: tuple[RangeStep, ...]) -> None:
     span = (0, -1)
     for step in steps:
         if (step.first, step.last) != span and not end < step.first <= step.last:
-            raise Misuse(
-                f"the hash ranges in a saved migration plan must be sorted and not overlap; step {step.number} is wrong"
-            )
+            raise Misuse(f"the hash ranges in a saved plan must be sorted and not overlap; step {step.number} is wrong")
         span, end = (step.first, step.last), step.last

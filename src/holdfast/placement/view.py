@@ -80,9 +80,7 @@ class PlacementView(Lookup):
             raise Misuse("every node is excluded") if state.nodes else self._refuse_empty()
         if not 1 <= n <= left:
             without = " that are not excluded" if excluded else ""
-            raise Misuse(
-                f"n must be from 1 to {left}, not {shown(n)}: you cannot ask for more than the number of nodes{without}"
-            )
+            raise Misuse(f"n must be from 1 to {left} (the number of nodes{without}), not {shown(n)}")
         return list(islice(self._preference(table, table.hash(key), excluded), n))
 
     def iterate_nodes(self, key: Key) -> Iterator[str]:

@@ -217,8 +217,8 @@ class HealthBase(StaysInProcess):
     def _view(self) -> GroupView:
         if self._session.abandoned:
             raise Misuse(
-                "this view of the group members' health was inherited through a fork and is no longer "
-                f"updated ({self._session.abandoned}); call health() again in this process"
+                "this view of the group members' health is no longer updated, because "
+                f"{self._session.abandoned}; call health() again in this process"
             )
         return self._check.view
 

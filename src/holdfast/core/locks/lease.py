@@ -77,7 +77,7 @@ def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[An
         return session.held_leases.pop(spec.key, block)
     except KeyError:
         raise Misuse(
-            f"this thread or task holds no {spec.turnstile.address}, so it has nothing to release; to release "
+            f"this thread or task does not hold {spec.turnstile.address}; to release "
             "a lock that another thread or task holds, call release() on its lease object"
         ) from None
 

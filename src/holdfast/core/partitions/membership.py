@@ -255,7 +255,7 @@ def check_count(turnstile: Turnstile, snapshot: Snapshot) -> None:
     names = [f"{info.name} ({claim.owner})" if info.name else claim.owner for claim, info in members_of(snapshot)]
     more = f" and {len(names) - 3} more" if len(names) > 3 else ""
     raise Misuse(
-        f"all members that share the partitions {turnstile.name!r} must use the same count: this process has "
-        f"{turnstile.capacity} partitions, but {snapshot.capacity} is used by "
+        f"all members that share the partitions {turnstile.name!r} must use the same count: it is "
+        f"{turnstile.capacity} in this process, but {snapshot.capacity} is used by "
         f"{', '.join(names[:3]) or 'a member that is leaving'}{more}"
     )

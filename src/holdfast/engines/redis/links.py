@@ -233,7 +233,7 @@ class RedisLink(RedisLinkBase):
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         if self._subscriber is None:
-            raise Misuse("watch() needs listen() first: call listen() to start receiving notifications")
+            raise Misuse("watch() needs listen() first: this client is not receiving notifications yet")
         self._subscriber.add(self._channel_of(turnstile), turnstile.address, timeout_s)
 
     def unwatch(self, turnstile: Turnstile) -> None:

@@ -95,8 +95,8 @@ def target_at(url: str) -> ZooKeeperTarget:
         # An @ here probably means that a / or ? in the password was taken for a separator. Any part of the URL may then
         # contain some of the password, so the error message quotes none of it.
         raise Misuse(
-            f"this {scheme}:// URL has an @ after its hosts: write it as %40, and in a password write / ? @ as "
-            "%2F %3F %40"
+            f"this {scheme}:// URL has an @ after its hosts: write it as %40; in a password, write / as %2F, "
+            "? as %3F and @ as %40"
         )
     given = parse_options(query, may_be_empty=False)
     if unknown := given.keys() - set(OPTIONS):

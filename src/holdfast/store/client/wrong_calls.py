@@ -42,29 +42,29 @@ OPTIONS = {
 """For the names of options of other libraries' clients: what to write here."""
 
 METHODS = {
-    "setex": "set(key, value, ttl_s=seconds)",
-    "psetex": "set(key, value, ttl_s=seconds)",
+    "setex": "use set(key, value, ttl_s=seconds)",
+    "psetex": "use set(key, value, ttl_s=seconds)",
     **dict.fromkeys(("setnx", "add", "setdefault"), _ONLY_NEW),
     "replace": _ONLY_PRESENT,
-    **dict.fromkeys(("mset", "set_multi"), "set_many(values)"),
-    **dict.fromkeys(("mget", "get_multi"), "get_many(keys)"),
-    **dict.fromkeys(("unlink", "delete_multi", "remove"), "delete_many(keys)"),
-    **dict.fromkeys(("exists", "has_key"), "get(key) is not None"),
+    **dict.fromkeys(("mset", "set_multi"), "use set_many(values)"),
+    **dict.fromkeys(("mget", "get_multi"), "use get_many(keys)"),
+    **dict.fromkeys(("unlink", "delete_multi", "remove"), "use delete_many(keys)"),
+    **dict.fromkeys(("exists", "has_key"), "use get(key) is not None"),
     **dict.fromkeys(("expire", "pexpire", "touch", "persist"), _NEW_LIFETIME),
     **dict.fromkeys(("ttl", "pttl", "gets"), "entry(key) has the version of a value and when it expires"),
-    **dict.fromkeys(("incrby", "decrby"), "incr(key, by)"),
-    **dict.fromkeys(("append", "prepend", "incrbyfloat"), "update(key, change)"),
-    **dict.fromkeys(("flushdb", "flushall", "flush_all"), "clear()"),
-    **dict.fromkeys(("scan_iter", "iterkeys"), "scan(prefix)"),
-    "dbsize": "count()",
+    **dict.fromkeys(("incrby", "decrby"), "use incr(key, by)"),
+    **dict.fromkeys(("append", "prepend", "incrbyfloat"), "use update(key, change)"),
+    **dict.fromkeys(("flushdb", "flushall", "flush_all"), "use clear()"),
+    **dict.fromkeys(("scan_iter", "iterkeys"), "use scan(prefix)"),
+    "dbsize": "use count()",
     **dict.fromkeys(("items", "values"), "export() yields keys, values and lifetimes"),
-    "get_or_set": "get_or_fill(key, fill)",
-    "getset": "get(key), then set(key, value); update(key, change) does both in one atomic step",
+    "get_or_set": "use get_or_fill(key, fill)",
+    "getset": "use get(key), then set(key, value); update(key, change) does both in one atomic step",
     "pipeline": "get_many(keys) and set_many(values) send one request to each node",
-    "lock": "holdfast.connect(URL).lock(name)",
-    "close": "on asyncio it is aclose()",
-    "aclose": "only on asyncio; here it is close()",
-    **dict.fromkeys(("pop", "getdel"), "get(key), then delete(key)"),
+    "lock": "use holdfast.connect(URL).lock(name)",
+    "close": "with asyncio, use aclose()",
+    "aclose": "with the blocking API, use close()",
+    **dict.fromkeys(("pop", "getdel"), "use get(key), then delete(key)"),
     **dict.fromkeys(
         ("hset", "hget", "hgetall", "hmset", "lpush", "rpush", "lrange", "sadd", "smembers", "zadd", "xadd"),
         "a value is bytes: serialize the whole structure, and change it by update(key, change)",
@@ -173,5 +173,5 @@ def _is_true(self: Any) -> bool:
 
 def _missing(self: Any, name: str) -> NoReturn:
     if name in METHODS:
-        raise NoSuchMethod(f"holdfast's key-value store has no {name} method; what to do instead: {METHODS[name]}")
+        raise NoSuchMethod(f"holdfast's key-value store has no {name}() method: {METHODS[name]}")
     raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}", name=name, obj=self)

@@ -55,15 +55,12 @@ class S3Store(DocumentStore):
             session = None
         if not _BUCKET.fullmatch(bucket):
             raise Misuse(
-                f"{shown(bucket)} is not a valid name of a bucket; the URL must have the form s3://BUCKET/FOLDER"
+                f"{shown(bucket)} is not a valid S3 bucket name; the URL must have the form s3://BUCKET/FOLDER"
             )
         settings = {name: value for name, value in settings.items() if value}
         addressing = settings.pop("addressing", "auto")
         if addressing not in ("auto", "path", "virtual"):
-            raise Misuse(
-                "the S3 option addressing= (how the bucket is named in URLs) must be 'path', 'virtual' or "
-                f"'auto', not {shown(addressing)}"
-            )
+            raise Misuse(f"the URL option addressing= must be 'path', 'virtual' or 'auto', not {shown(addressing)}")
         self.bucket = bucket
         self._prefix = f"{folder or 'holdfast'}/"
         self._clients = aws.AwsClients("s3", session, settings, {"addressing_style": addressing})

@@ -35,10 +35,7 @@ def identify(replies: list[Any], where: str, kind: str) -> ServerIdentity:
         if isinstance(reply, (OutcomeUnknown, Unavailable)):
             raise Unavailable(f"the server at {where} did not answer INFO and CONFIG GET: {reply}")
     if isinstance(info, Exception):
-        raise Misuse(
-            f"the server at {where} refuses INFO, but holdfast needs that Redis command to use it in a {kind}: "
-            f"{info}; {ACL_HELP} +info"
-        )
+        raise Misuse(f"the server at {where} refuses the command INFO, which a {kind} needs: {info}; {ACL_HELP} +info")
     fields = dict(line.split(b":", 1) for line in info.splitlines() if b":" in line)
     version = tuple(int(part) for part in fields[b"redis_version"].split(b".")[:2])
     if version < OLDEST:

@@ -70,7 +70,7 @@ class ApiServer:
             if self._exchange("GET", "/readyz", None, "", until)[0] in NOT_READY:
                 refusal = self.error(status, parsed(data), None, is_write=False)
                 raise Unavailable(
-                    "the Kubernetes API server refused the request; the API server is not ready, or does not "
+                    "the Kubernetes API server refused the request; it is not ready, or does not "
                     f"allow this user to check its readiness: {refusal}"
                 )
             status, headers, data = self._exchange(method, path, body, accept, until)
