@@ -6,7 +6,7 @@ A turnstile has five keys with one hash tag:
 * ``a``: the admitted claims, a sorted set by the end of the lease.
 * ``w``: the waiting claims, a sorted set by token.
 * ``e``: the waiting claims again, by the end of the lease.
-* ``t``: the last token, for clients of the first release.
+* ``t``: the last token, for clients of the first release. `lock_scripts` stores a bound for its tokens there.
 
 Claims of a semaphore may come with different capacities, so the record of each has its capacity, too. The one among the
 totals is that of the first waiting claim, or of the last admitted one if none waits: clients of the first release admit
@@ -71,7 +71,10 @@ local function next_token(key, last, ahead, older, met)
     local page = redis.pcall('SCAN', '0', 'MATCH', 'holdfast:{*:*:*}:t', 'COUNT', '1000')
     older = older or met or page[1] ~= '0'
     for _, name in ipairs(page[2] or {}) do
-      older = older or is_trace(redis.pcall('GET', name))  -- which fails for a key that this user may not read
+      -- This user may not be allowed to read the key. Asking first, where Redis can, keeps that out of the ACL log.
+      if not older and (not redis.acl_check_cmd or redis.acl_check_cmd('GET', name)) then
+        older = is_trace(redis.pcall('GET', name))
+      end
     end
     old_until = 0
   end
