@@ -12,7 +12,8 @@ from typing import Any, ClassVar, TypeVar
 
 from holdfast.contract import Deliver, Request
 from holdfast.engines.document.bells import signals_in
-from holdfast.engines.document.client import DocumentClient, Environment
+from holdfast.engines.document.client import DocumentClient
+from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.names import bell_of
 from holdfast.engines.document.steps import Call, Pause, Steps, WriteTurn

@@ -20,9 +20,10 @@ import holdfast
 import holdfast.aio
 from holdfast.contract import TOMBSTONE_S
 from holdfast.engines.common.queue_change import QueueChange, QueueTime
-from holdfast.engines.document import DocumentStore, Throttled, client, write_turns
-from holdfast.engines.document.client import DocumentClient, Environment
+from holdfast.engines.document import DocumentStore, Throttled, write_turns
+from holdfast.engines.document.client import DocumentClient
 from holdfast.engines.document.contents import OBSERVED_TOMBSTONES, RECENT
+from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.engine import DocumentEngine
 from holdfast.engines.document.links import AT_ONCE, call_store
 from holdfast.engines.document.names import key_of
@@ -152,7 +153,7 @@ def test_a_release_that_may_be_overwritten_is_unknown_and_not_a_lost_lease(monke
         """Many others write between the lost reply and the next look."""
         if not written and store.orders["write"] == []:
             written.append(key)
-            for number in range(2 * client.RECENT):
+            for number in range(2 * RECENT):
                 others.enter(f"b{number}")
         return read(key, timeout_s)
 

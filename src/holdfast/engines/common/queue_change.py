@@ -43,7 +43,7 @@ class QueueEntry(NamedTuple):
     wanted: bool = False
     renewals: int = 0
     first_seen: tuple[tuple[str, float], ...] = ()
-    """For stores without a clock: when each machine first saw this lease as it is. See `document.observing`."""
+    """For stores without a clock: when each machine first saw this lease as it is. See `document.timing`."""
 
 
 class Tombstone(NamedTuple):

@@ -25,8 +25,9 @@ from ...model import (
 )
 from ..common import cell_change
 from ..common.queue_change import QueueChange
-from .client import DocumentClient, Outcome
+from .client import DocumentClient
 from .contents import CellState
+from .documents import Outcome
 from .links import AsyncDocumentLink, DocumentLink
 from .steps import Steps, WriteTurn
 from .store import DocumentStore
@@ -169,7 +170,7 @@ class DocumentEngine:
                 return Outcome(state, reply)
             return Outcome(CellState(head, {} if state is None else state.entries), reply)
 
-        return _request("open", lambda client, until: client.change_cell(cell, decide, until))
+        return _request("open", lambda client, until: client.cells.change(cell, decide, until))
 
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
@@ -185,11 +186,11 @@ class DocumentEngine:
                 CellState(done.head, {key: entry for key, entry in merged.items() if entry is not None}), done.reply
             )
 
-        return _request("put", lambda client, until: client.change_cell(cell, decide, until))
+        return _request("put", lambda client, until: client.cells.change(cell, decide, until))
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:
         def body(client: DocumentClient, until: float) -> Steps[CellSnapshot]:
-            state = yield from client.read_cell(cell, until)
+            state = yield from client.cells.read(cell, until)
             if state is None:
                 return CellSnapshot()
             return cell_change.read(state.head, state.entries, keys, with_value)
@@ -197,7 +198,7 @@ class DocumentEngine:
         return _request("read", body)
 
     def drop(self, cell: str) -> Request[bool]:
-        return _request("drop", lambda client, until: client.drop_cell(cell, until))
+        return _request("drop", lambda client, until: client.cells.drop(cell, until))
 
 
 def _renew(turnstile: Turnstile, claims: Sequence[Claim]) -> Request[dict[str, ClaimStatus]]:

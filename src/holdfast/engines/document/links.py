@@ -24,7 +24,8 @@ from ...thread_queue import ThreadQueue
 from ..common.operations import run, run_async
 from ..common.own_thread import in_own_thread
 from .bells import signals_in
-from .client import DocumentClient, Environment
+from .client import DocumentClient
+from .documents import Environment
 from .following import Following
 from .line import Line
 from .names import bell_of, key_of

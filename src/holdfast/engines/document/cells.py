@@ -1,0 +1,84 @@
+"""The operations of one client on cells, the stored values that only the holder of a lock may write. No I/O."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable
+
+from ...errors import OutcomeUnknown, Unavailable
+from ...model import CellReply
+from .contents import CELL, CellState, Known
+from .documents import Documents, Outcome
+from .names import key_of
+from .steps import Steps
+from .store import Document
+
+CELLS_KEPT = 64
+"""How many cells a client remembers, the last used ones. To forget one costs a request."""
+
+CELL_KNOWN_S = 1.0
+"""For how long a client writes a cell without reading it first.
+
+If a write is refused, and many others came since the last read, the client cannot rule out that its own is among them.
+"""
+
+
+class Cells:
+    """One client's operations on the cells in a document store."""
+
+    def __init__(self, documents: Documents, namespace: str, clock: Callable[[], float]) -> None:
+        self._documents = documents
+        self._namespace = namespace
+        self._clock = clock
+        self._cells: OrderedDict[str, Known[CellState]] = OrderedDict()
+
+    def change(
+        self, name: str, decide: Callable[[CellState | None], Outcome[CellState | None, CellReply]], until: float
+    ) -> Steps[CellReply]:
+        """Update a cell by compare-and-swap, and return the reply.
+
+        ``decide`` computes the new state and the reply from the cell's current state. ``until`` is the deadline.
+        """
+        yield from self._documents.prepare(until)
+        key = key_of("cell", self._namespace, name)
+
+        def keep(known: Known[CellState]) -> None:
+            self._cells[key] = known
+            self._cells.move_to_end(key)
+            while len(self._cells) > CELLS_KEPT:
+                self._cells.popitem(last=False)
+
+        def decide_unless_done(state: CellState | None, may_be_done: bool) -> Outcome[CellState | None, CellReply]:
+            outcome = decide(state)
+            if may_be_done and not outcome.reply.accepted:
+                raise OutcomeUnknown(
+                    f"it is unknown whether the write to the cell {name} took effect, because other clients "
+                    "have written to the cell since"
+                )
+            return outcome
+
+        known = self._cells.get(key)
+        if known is not None and self._clock() - known.answered_at > CELL_KNOWN_S:
+            known = None
+        return (yield from self._documents.change(CELL, key, name, known, decide_unless_done, keep, until))
+
+    def read(self, name: str, until: float) -> Steps[CellState | None]:
+        """Return the content of a cell, or None if it does not exist."""
+        yield from self._documents.prepare(until)
+        return (yield from self._documents.read(CELL, key_of("cell", self._namespace, name), name, None, until)).state
+
+    def drop(self, name: str, until: float) -> Steps[bool]:
+        """Delete a cell, and return whether it existed."""
+        yield from self._documents.prepare(until)
+        key = key_of("cell", self._namespace, name)
+        self._cells.pop(key, None)
+        while True:
+            found: Document | None = yield from self._documents.ask(until, "read", key)
+            if found is None:
+                return False
+            if (yield from self._documents.ask(until, "delete", key, found.version)):
+                return True
+            if self._clock() >= until:
+                raise Unavailable(
+                    f"the cell {name} could not be deleted in time, because other clients kept writing to it"
+                )

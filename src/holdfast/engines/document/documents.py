@@ -1,0 +1,231 @@
+"""Reading and changing single documents, as generators that yield calls of the store. They do no I/O themselves.
+
+Every operation reads a document, decides what the next one is, and writes that if nobody else wrote meanwhile.
+Otherwise it begins again. So the same text runs in threads, on an event loop and in the simulator.
+
+A write whose reply was lost may have been executed, and a client library may have sent it twice. Then it looks like the
+write of another client. So each write has a new id, and the document contains those of the last writes.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Sequence
+from typing import Any, Generic, NamedTuple, TypeVar
+
+from ...errors import Misuse, OutcomeUnknown, Unavailable
+from ...model import Signal
+from .bells import ring
+from .contents import RECENT, Format, Known, from_text, to_text
+from .first_use import check_store
+from .steps import Call, Pause, Steps
+from .store import Document, Throttled
+from .timing import ObservedTime, StoreClock, Timing
+
+S = TypeVar("S")
+T = TypeVar("T")
+
+WRITE_TIMES_KEPT = 4096
+"""For how many documents a client remembers when it last wrote them, if the store limits the rate of writes."""
+
+MOST_PAUSE_S = 0.5
+"""The longest pause after several writes that others overtook."""
+
+URGENT_ATTEMPTS = 4
+"""How often a release is tried again without a pause. Those who want to enter let it pass."""
+
+
+class Outcome(NamedTuple, Generic[S, T]):
+    """The result of applying an operation to a stored document, such as the queue of a lock.
+
+    It holds the document's new content, the reply for the caller, and the notifications to send to clients.
+    """
+
+    # If the operation changed nothing, `state` is the same object that the operation received. The
+    # document is then not written.
+
+    state: S
+    reply: T
+    signals: Sequence[tuple[str | None, Signal]] = ()
+
+
+class Environment(NamedTuple):
+    """What a document store's client needs from its surroundings: clocks, random numbers and
+    ids, and the store's limits.
+    """
+
+    clock: Callable[[], float]
+    wall: Callable[[], float]
+    random: Callable[[], float]
+    machine: str
+    """An id that only processes with the same clock share."""
+    new_id: Callable[[], str]
+    """Returns an id that no other write has."""
+    most_bytes: int = 1_000_000
+    write_every_s: float = 0.0
+    waits: bool = False
+    """Whether the store wakes clients by `DocumentStore.wait`, and nothing better."""
+
+
+class Documents:
+    """One client's access to the documents of a store, whatever they contain."""
+
+    def __init__(self, environment: Environment, inbox: str) -> None:
+        self.timing: Timing = ObservedTime(environment.clock, environment.wall, environment.machine)
+        self.request_s = 0.001
+        """How long a read takes on average."""
+        self._environment = environment
+        self._clock = environment.clock
+        self._random = environment.random
+        self._inbox = inbox
+        self._written_at: dict[str, float] = {}
+        self._is_ready = False
+
+    @property
+    def has_clock(self) -> bool:
+        """Whether the store tells the time. This is known after `prepare`."""
+        return isinstance(self.timing, StoreClock)
+
+    def ask(self, until: float, method: str, *args: Any) -> Steps[Any]:
+        """Call ``method`` of the document store, and return its reply.
+
+        If the store throttles the call, pause and retry, but not beyond the time ``until``.
+        """
+        while True:
+            began = self._clock()
+            reply = yield Call(method, args)
+            if isinstance(reply, Throttled):
+                pause_s = reply.pause_s * (1 + self._random() / 2)
+                if self._clock() + pause_s >= until:
+                    raise reply
+                yield Pause(pause_s)
+            elif isinstance(reply, Exception):
+                raise reply
+            else:
+                if method == "read":
+                    self.request_s += (self._clock() - began - self.request_s) / 8
+                return reply
+
+    def prepare(self, until: float) -> Steps[None]:
+        """Prepare the document store for a request: check its data format on first use, and read its clock again when
+        the last reading is stale.
+        """
+        if not self._is_ready:
+            yield from check_store(functools.partial(self.ask, until), self._environment.new_id)
+            yield from self.read_clock(until)
+            self._is_ready = True
+        elif self.timing.is_stale:
+            yield from self.read_clock(until)
+
+    def read_clock(self, until: float) -> Steps[None]:
+        """Read the store's clock, if it has one, and judge leases by it from now on."""
+        sent = self._clock()
+        told: float | None = yield from self.ask(until, "time")
+        if told is not None:
+            clock = StoreClock(self._clock)
+            clock.set(told, sent)
+            self.timing = clock
+
+    def read(self, form: Format[S], key: str, name: str, known: Known[S] | None, until: float) -> Steps[Known[S]]:
+        """Read the document ``key``. ``known`` is the cached copy of it, if any."""
+        asked_at = self._clock()
+        found: Document | None = yield from self.ask(until, "read", key)
+        if found is None:
+            return Known(asked_at=asked_at, answered_at=self._clock())
+        state = None if known is None else known.state
+        known = from_text(form, name, found.text, found.version, state, self.timing)
+        return known._replace(asked_at=asked_at, answered_at=self._clock())
+
+    def _write(self, key: str, text: str, version: Any, until: float) -> Steps[Any]:
+        if len(text) > self._environment.most_bytes:
+            raise Misuse(
+                f"the document {key} would have {len(text):,} bytes, but this store allows at most "
+                f"{self._environment.most_bytes:,}: let fewer clients wait for the same lock or, if the "
+                "document holds a cell's value, keep less data in the cell"
+            )
+        if every_s := self._environment.write_every_s:
+            early_s = self._written_at.get(key, -every_s) + every_s - self._clock()
+            if early_s > 0:
+                yield Pause(early_s)
+            if len(self._written_at) >= WRITE_TIMES_KEPT:
+                self._written_at.clear()
+            self._written_at[key] = self._clock()
+        return (yield from self.ask(until, "write", key, text, version))
+
+    def change(
+        self,
+        form: Format[S],
+        key: str,
+        name: str,
+        known: Known[S] | None,
+        decide: Callable[[S | None, bool], Outcome[S | None, T]],
+        keep: Callable[[Known[S]], None],
+        until: float,
+        *,
+        is_newest: bool = False,
+        is_urgent: bool = False,
+    ) -> Steps[T]:
+        """Update the document ``key`` by compare-and-set, and retry with the new content if another
+        client has changed it first.
+
+        ``decide`` computes the new state and the result to return from the current state. ``known`` is the cached copy
+        of the document, if any, and ``keep`` is called to cache a newer one. ``form`` converts between state and text.
+        """
+        if known is None:
+            known, is_newest = (yield from self.read(form, key, name, None, until)), True
+            keep(known)
+        attempts: dict[str, Outcome[S | None, T]] = {}
+        unanswered: OutcomeUnknown | None = None
+        may_be_done = False
+        while True:
+            outcome = decide(known.state, may_be_done)
+            if outcome.state is not known.state and outcome.state is not None:
+                id, asked_at = self._environment.new_id(), self._clock()
+                writes, recent = known.writes + 1, (*known.recent, id)[-RECENT:]
+                text = to_text(form, name, outcome.state, writes, recent, self.timing)
+                try:
+                    version = yield from self._write(key, text, known.version, until)
+                except OutcomeUnknown as error:
+                    version, unanswered = None, error
+                except Unavailable as error:
+                    if unanswered is not None or may_be_done:  # an earlier attempt may have been executed
+                        raise OutcomeUnknown(*error.args) from error
+                    raise
+                if version is not None:
+                    keep(Known(outcome.state, version, writes, recent, asked_at, self._clock(), True))
+                    yield from self._ring(outcome.signals, until)
+                    return outcome.reply
+                attempts[id] = outcome
+                conflicts = len(attempts) - URGENT_ATTEMPTS * is_urgent
+                if conflicts > 0:
+                    longest_s = self.request_s * 2 ** min(conflicts, 10)
+                    yield Pause(min(MOST_PAUSE_S, longest_s) * self._random())
+            elif is_newest:
+                return outcome.reply
+            before = known
+            try:
+                known, is_newest = (yield from self.read(form, key, name, known, until)), True
+            except Unavailable as error:
+                if attempts:  # even a write that was refused may have been executed, if it was sent twice
+                    raise unanswered or OutcomeUnknown(*error.args) from error
+                raise
+            keep(known)
+            for id in known.recent:
+                if id in attempts:
+                    yield from self._ring(attempts[id].signals, until)
+                    return attempts[id].reply
+            if attempts and known.version != before.version:
+                # A document lists the ids of its last `RECENT` writes only. If it was written more often than that
+                # since our attempt, our write may have succeeded although its id is not listed.
+                may_be_done |= not before.writes < known.writes <= before.writes + RECENT
+            if self._clock() >= until:
+                why = f"{name} could not be changed in time: the store is slow, or many clients write to it at once"
+                raise unanswered or (OutcomeUnknown if may_be_done else Unavailable)(why)
+
+    def _ring(self, signals: Sequence[tuple[str | None, Signal]], until: float) -> Steps[None]:
+        """Wake the clients that wait for notifications. Errors are ignored."""
+        if not self._environment.waits:
+            return
+        for inbox in dict.fromkeys(inbox for inbox, _ in signals if inbox and inbox != self._inbox):
+            theirs = [one for to, one in signals if to == inbox]
+            yield from ring(functools.partial(self.ask, until), self._environment.new_id, inbox, theirs)

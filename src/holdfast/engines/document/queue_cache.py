@@ -1,0 +1,75 @@
+"""The queues that a client has last read or written. With them it can write a queue without reading it first."""
+
+from __future__ import annotations
+
+import contextlib
+from collections import OrderedDict
+from collections.abc import Callable
+
+from ...model import NEVER_S
+from ..common.queue_change import ClaimQueue
+from .contents import Known, QueueState
+
+QUEUES_KEPT = 4096
+"""How many queues a client remembers, the last used ones. To forget one costs a request, and never a lease."""
+
+
+class QueueCache:
+    """One client's copies of the documents of queues, by key. Its threads share them without a mutex."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._queues: OrderedDict[str, Known[QueueState]] = OrderedDict()
+        self._empty: OrderedDict[str, float] = OrderedDict()
+        """The queues that this client left empty, and when."""
+
+    def get(self, key: str) -> Known[QueueState] | None:
+        """Return the cached copy of a document, or None if there is none."""
+        return self._queues.get(key)
+
+    def state(self, key: str) -> QueueState | None:
+        """Return the content of a cached document, or None if it is not cached or does not exist."""
+        known = self._queues.get(key)
+        return None if known is None else known.state
+
+    def queue(self, key: str) -> ClaimQueue | None:
+        """Return the queue in a cached document, or None if it is not cached or empty."""
+        state = self.state(key)
+        return None if state is None else state.queue
+
+    def keep(self, key: str, known: Known[QueueState]) -> ClaimQueue | None:
+        """Cache a copy of a document unless a newer one is cached. Return the queue in the newer of the two."""
+        before = self._queues.get(key)
+        if before is not None and before.is_newer_than(known):
+            # Another thread has already cached a newer state, so keep that one.
+            known = before
+        self._queues[key] = known
+        with contextlib.suppress(KeyError):  # Another thread may have just evicted this key from the cache.
+            self._queues.move_to_end(key)
+        while len(self._queues) > QUEUES_KEPT:
+            self._forget_oldest()
+        queue = None if known.state is None else known.state.queue
+        if queue is None and known.version is not None:
+            self._empty.setdefault(key, self._clock())
+        else:
+            self._empty.pop(key, None)
+        return queue
+
+    def _forget_oldest(self) -> None:
+        with contextlib.suppress(KeyError):  # another thread may have emptied the cache meanwhile
+            self._empty.pop(self._queues.popitem(last=False)[0], None)
+
+    def forget(self, key: str) -> None:
+        """Drop the copy of a document that was deleted."""
+        self._queues.pop(key, None)
+
+    def empty_since(self) -> float:
+        """Return since when the longest empty queue has been empty, or `NEVER_S` if none is."""
+        return next(iter(list(self._empty.values())), NEVER_S)
+
+    def pop_empty(self) -> str | None:
+        """Return the key of the queue that has been empty longest, and stop counting it as empty."""
+        try:
+            return self._empty.popitem(last=False)[0]
+        except KeyError:
+            return None

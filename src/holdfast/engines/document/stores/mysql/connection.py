@@ -1,0 +1,109 @@
+"""One connection to a MySQL server, and what its errors mean."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import pymysql  # type: ignore[import-untyped]
+from pymysql.constants import CLIENT, CR, ER  # type: ignore[import-untyped]
+
+from .....clock import monotonic
+from .....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsupported
+from ...store import Throttled
+
+NOT_EXECUTED = (ER.LOCK_DEADLOCK, ER.LOCK_WAIT_TIMEOUT, ER.UNKNOWN_COM_ERROR, 3101)
+"""The server rolled the statement back in favour of another one, or its cluster did. Or the node is not ready yet."""
+TOO_MANY = (ER.CON_COUNT_ERROR, ER.TOO_MANY_USER_CONNECTIONS, ER.USER_LIMIT_REACHED)
+READ_ONLY = (ER.OPTION_PREVENTS_STATEMENT, 1792, 1836)
+REFUSED = (
+    ER.ACCESS_DENIED_ERROR,
+    ER.DBACCESS_DENIED_ERROR,
+    ER.TABLEACCESS_DENIED_ERROR,
+    ER.BAD_DB_ERROR,
+    ER.NO_DB_ERROR,
+)
+
+
+class MySqlConnection:
+    """A connection to a MySQL server, used by one thread at a time.
+
+    ``settings`` are arguments for PyMySQL. ``where`` and ``table`` name the server and the table in error messages.
+    """
+
+    def __init__(self, settings: dict[str, Any], where: str, table: str, timeout_s: float) -> None:
+        self.closed = False
+        self.idle_since = monotonic()
+        self._where = where
+        self._table = table
+        try:
+            self._connection: Any = pymysql.connect(
+                **settings,
+                autocommit=True,
+                charset="utf8mb4",
+                client_flag=CLIENT.FOUND_ROWS,
+                connect_timeout=max(1.0, timeout_s),
+                read_timeout=max(1.0, timeout_s),
+                write_timeout=max(1.0, timeout_s),
+                init_command="SET time_zone = '+00:00'",
+            )
+        except pymysql.err.MySQLError as error:
+            raise self._refusal(error) or Unavailable(self._text(error)) from error
+        except RuntimeError as error:  # PyMySQL raises this if the password needs encryption, and it lacks a package
+            raise Unsupported(
+                f"MySQL at {where} wants an encrypted password: use TLS (?ssl_ca=…), or pip install cryptography"
+            ) from error
+
+    def send(self, statement: str, values: Sequence[Any], timeout_s: float) -> tuple[int, Sequence[tuple[Any, ...]]]:
+        """Run an SQL statement. Return the number of rows that it found or changed, and the rows."""
+        self._connection._read_timeout = self._connection._write_timeout = max(0.01, timeout_s)
+        with self._connection.cursor() as cursor:
+            count = cursor.execute(statement, values or None)
+            return count, cursor.fetchall()
+
+    def failure(self, error: Exception) -> HoldfastError:
+        """Return the exception of holdfast for an error of `send`. Close the connection if the outcome is unknown."""
+        if refusal := self._refusal(error):
+            return refusal
+        number = number_of(error)
+        if number < CR.CR_ERROR_FIRST and number not in (ER.QUERY_INTERRUPTED, ER.SERVER_SHUTDOWN, 0):
+            return HoldfastError(self._text(error))
+        self.close()
+        return OutcomeUnknown(self._text(error))
+
+    def _refusal(self, error: Exception) -> HoldfastError | None:
+        """Return the exception of holdfast if the server has refused a request for a known reason."""
+        number, text = number_of(error), self._text(error)
+        if number in NOT_EXECUTED:
+            return Unavailable(text)
+        if number in TOO_MANY:
+            return Throttled(text, 0.5)
+        if number in REFUSED:
+            return Misuse(f"{text}; holdfast needs SELECT, INSERT, UPDATE and DELETE on the table {self._table}")
+        if number in READ_ONLY:
+            return Unavailable(f"{text}; holdfast needs the primary, not a replica")
+        if number == ER.NET_PACKET_TOO_LARGE:
+            return Misuse(f"{text}; write less, or raise max_allowed_packet")
+        return None
+
+    def _text(self, error: Exception) -> str:
+        return f"MySQL at {self._where}: {error.args[-1] if error.args else type(error).__name__}"
+
+    def is_fresh(self) -> bool:
+        """Ping the MySQL server, and return whether this idle connection still works."""
+        try:
+            self._connection._read_timeout = 1.0
+            self._connection.ping(reconnect=False)
+        except (pymysql.err.MySQLError, OSError):
+            return False
+        return True
+
+    def close(self) -> None:
+        """Close the socket without telling the server, because another process may use the same connection."""
+        self.closed = True
+        self._connection._force_close()
+
+
+def number_of(error: Exception) -> int:
+    """Return MySQL's number of an error of PyMySQL, or 0 if it has none."""
+    return error.args[0] if error.args and isinstance(error.args[0], int) else 0

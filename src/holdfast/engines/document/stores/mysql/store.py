@@ -1,0 +1,171 @@
+"""MySQL and MariaDB as a store of documents: one table with one row for each document.
+
+Each call is one statement in a transaction of its own. An UPDATE names the version that the row must have, and an
+INSERT has one winner, so nothing depends on the isolation level.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import pymysql  # type: ignore[import-untyped]
+from pymysql.constants import ER  # type: ignore[import-untyped]
+
+from .....clock import monotonic
+from .....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, shown
+from ....common.connection_pool import ConnectionPool
+from ....common.facts import ServerAccess
+from ...store import AdvisoryLocks, Document, DocumentStore
+from .connection import REFUSED, MySqlConnection, number_of
+from .named_locks import NamedLocks
+from .settings import parse_url, settings_of
+
+MAX_CONNECTIONS = 8
+"""Open connections of one process. By default a server allows 151, and calls are short."""
+
+CREATE = """
+CREATE TABLE IF NOT EXISTS {table} (
+  name VARCHAR(160) CHARACTER SET ascii COLLATE ascii_bin NOT NULL PRIMARY KEY,
+  version CHAR(16) CHARACTER SET ascii COLLATE ascii_bin NOT NULL,
+  document MEDIUMTEXT CHARACTER SET ascii COLLATE ascii_bin NOT NULL
+) ENGINE=InnoDB
+"""
+
+_TABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
+
+
+class MySqlStore(DocumentStore):
+    """A document store that keeps holdfast's data in one table of a MySQL or MariaDB database. The table's
+    default name is ``holdfast``.
+
+    ``target`` is a URL like ``mysql://user:password@host:3306/database?table=holdfast``, or a PyMySQL
+    connection. If you pass a connection, holdfast only copies its settings. It opens its own connections, which
+    take no part in your transactions.
+    """
+
+    name = "mysql"
+    is_reentrant = True
+    # A document must fit into the server's max_allowed_packet, which is at least 16 MiB by default.
+    most_bytes = 8 << 20
+
+    def __init__(self, target: Any, table: str = "holdfast") -> None:
+        self._settings, self.table = (
+            parse_url(target, table) if isinstance(target, str) else (settings_of(target), table)
+        )
+        if not _TABLE.fullmatch(self.table):
+            raise Misuse(f"table= must be a plain name (at most 64 letters, digits and _), not {shown(self.table)}")
+        socket, context = self._settings.get("unix_socket"), self._settings.get("ssl")
+        has_tls = "ssl_ca" in self._settings or context is not None
+        is_checked = has_tls and (context is None or context.check_hostname)
+        self._where = str(socket or f"{self._settings['host']}:{self._settings['port']}")
+        self._identity = f"mysql:{self._where}/{self._settings['database']}/{self.table}"
+        if socket is None:
+            has_login = "password" in self._settings or "ssl_cert" in self._settings
+            self.access = ServerAccess((self._settings["host"],), has_login, has_tls, is_checked)
+        self._pool = self._new_pool()
+
+    def _new_pool(self) -> ConnectionPool[MySqlConnection]:
+        return ConnectionPool(MAX_CONNECTIONS, self._connect, f"MySQL at {self.where}")
+
+    @property
+    def where(self) -> str:
+        return self._where
+
+    @property
+    def identity(self) -> str:
+        return self._identity
+
+    def read(self, key: str, timeout_s: float) -> Document | None:
+        rows = self._query("SELECT document, version FROM {table} WHERE name = %s", (key,), timeout_s)
+        return Document(*rows[0]) if rows else None
+
+    def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
+        new = hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
+        if version is None:
+            statement = "INSERT INTO {table} (name, version, document) VALUES (%s, %s, %s)"
+            return new if self._execute(statement, (key, new, text), timeout_s) else None
+        statement = "UPDATE {table} SET version = %s, document = %s WHERE name = %s AND version = %s"
+        return new if self._execute(statement, (new, text, key, version), timeout_s) else None
+
+    def delete(self, key: str, version: Any, timeout_s: float) -> bool:
+        return self._execute("DELETE FROM {table} WHERE name = %s AND version = %s", (key, version), timeout_s) == 1
+
+    def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
+        statement = "SELECT name FROM {table} WHERE name > %s AND name >= %s AND name < %s ORDER BY name LIMIT 1000"
+        return [name for (name,) in self._query(statement, (after, prefix, prefix + "~"), timeout_s)]
+
+    def time(self, timeout_s: float) -> float | None:
+        return float(self._query("SELECT UNIX_TIMESTAMP(NOW(6))", (), timeout_s)[0][0])
+
+    def settings(self, timeout_s: float) -> Mapping[str, str]:
+        names = "'version', 'innodb_flush_log_at_trx_commit', 'read_only'"
+        return dict(self._query(f"SHOW VARIABLES WHERE Variable_name IN ({names})", (), timeout_s))
+
+    def _query(self, statement: str, values: Sequence[Any], timeout_s: float) -> Sequence[tuple[Any, ...]]:
+        """Run an SQL query, and return its rows."""
+        try:
+            return self._send(statement, values, timeout_s)[1]
+        except OutcomeUnknown as error:
+            # A query changes nothing, so report a lost reply as `Unavailable`, which is safe to retry.
+            raise Unavailable(*error.args) from None
+
+    def _execute(self, statement: str, values: Sequence[Any], timeout_s: float) -> int:
+        """Run an SQL statement, and return how many rows it has changed."""
+        return self._send(statement, values, timeout_s)[0]
+
+    def _send(self, statement: str, values: Sequence[Any], timeout_s: float) -> tuple[int, Sequence[tuple[Any, ...]]]:
+        until = monotonic() + timeout_s
+        pool = self._pool  # use a local variable, because `close()` may replace `self._pool` during this call
+        connection = pool.take(timeout_s)
+        try:
+            for _ in range(2):
+                try:
+                    return connection.send(statement.format(table=self.table), values, until - monotonic())
+                except pymysql.err.MySQLError as error:
+                    number = number_of(error)
+                    if number == ER.DUP_ENTRY:
+                        return 0, ()
+                    if number != ER.NO_SUCH_TABLE:
+                        raise connection.failure(error) from error
+                    self._create_table(connection, until)
+            raise Unavailable(
+                f"the table {self.table} at {self.where} is missing again just after it was created: something "
+                "keeps dropping it"
+            )
+        except HoldfastError:
+            raise
+        except BaseException:  # after an interrupt, the reply may still arrive on this connection
+            connection.close()
+            raise
+        finally:
+            pool.give_back(connection)
+
+    def _create_table(self, connection: MySqlConnection, until: float) -> None:
+        try:
+            connection.send(CREATE.format(table=self.table), (), until - monotonic())
+        except pymysql.err.MySQLError as error:
+            if number_of(error) not in REFUSED:
+                raise connection.failure(error) from error
+            command = " ".join(CREATE.format(table=self.table).split())
+            raise Misuse(
+                f"holdfast creates its table on first use, and MySQL refused that: {error.args[-1]}; an administrator "
+                f"can run: {command}"
+            ) from error
+
+    def _connect(self, timeout_s: float) -> MySqlConnection:
+        return MySqlConnection(self._settings, self.where, self.table, timeout_s)
+
+    def advisory_locks(self, timeout_s: float) -> AdvisoryLocks:
+        return NamedLocks(self._connect(timeout_s))
+
+    def close(self) -> None:
+        self._pool.close()
+        self._pool = self._new_pool()
+
+    def abandon(self) -> None:
+        for connection in self._pool:
+            connection.close()
+        self._pool = self._new_pool()
