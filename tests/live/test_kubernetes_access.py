@@ -168,6 +168,40 @@ def test_a_wrong_url_is_refused_at_once(url: str, says: str, kubernetes_session:
         engine_for(url.format(file))
 
 
+@pytest.mark.parametrize(
+    ("server", "proxy", "says"),
+    [
+        ("ftp://{}", "http://ada:secret@{}", "of the Kubernetes API server must .* not 'ftp://127"),
+        ("https://{}", "socks5://ada:secret@{}", "of the proxy .* not 'socks5://ada:"),
+        ("https://{}", "http://ada:secret/1@{}", "of the proxy"),
+        ("https://{}", "ada:secret@{}", "of the proxy"),
+        ("https://{}", "{}", "of the proxy"),
+    ],
+)
+def test_a_wrong_address_is_named_without_its_password(
+    server: str, proxy: str, says: str, tmp_path: Path, store: Store
+) -> None:
+    with socket.socket() as silent:  # bound here, and not listening
+        silent.bind(("127.0.0.1", 0))
+        where = f"127.0.0.1:{silent.getsockname()[1]}"
+        cluster = {"server": server.format(where), "proxy-url": proxy.format(where)}
+        content = {
+            "clusters": [{"name": "c", "cluster": cluster}],
+            "contexts": [{"name": "c", "context": {"cluster": "c"}}],
+        }
+        (tmp_path / "config").write_text(json.dumps(content))
+        with pytest.raises(Misuse, match=says) as raised:
+            store(f"kubernetes://c?kubeconfig={tmp_path / 'config'}").read("x", 5)
+    assert "secret" not in str(raised.value)
+    assert raised.value.__context__ is None
+
+
+def test_a_kubeconfig_that_is_no_mapping_is_refused(tmp_path: Path) -> None:
+    (tmp_path / "config").write_text("- contexts")
+    with pytest.raises(Misuse, match="must be a YAML mapping"):
+        engine_for(f"kubernetes://?kubeconfig={tmp_path / 'config'}")
+
+
 # -- rights
 
 

@@ -9,10 +9,11 @@ import os
 import selectors
 import socket
 from typing import Any, NamedTuple, cast
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 from .....clock import monotonic
 from .....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable
+from .....secret_url import SecretUrl
 from ....common.connection_pool import ConnectionPool
 from ...store import Throttled
 from .access import ClusterAccess
@@ -143,6 +144,16 @@ class ApiServer:
         self._pool = self._new_pool()
 
 
+def _split(address: str, what: str, schemes: tuple[str, ...]) -> tuple[SplitResult, str, int]:
+    """Return the parts of a URL, its host and its port. Raises `Misuse`, which names ``what``, if it is not valid."""
+    with contextlib.suppress(ValueError):  # its message may quote a part of a password
+        url = urlsplit(address)
+        if url.scheme in schemes and url.hostname:
+            return url, url.hostname, url.port or (443 if url.scheme == "https" else 80)
+    forms = " or ".join(f"{scheme}://host:port" for scheme in schemes)
+    raise Misuse(f"the address of {what} must have the form {forms}, not {SecretUrl(address)!r}")
+
+
 class ApiConnection:
     """An HTTP connection to a Kubernetes API server, used by one thread at a time."""
 
@@ -150,17 +161,14 @@ class ApiConnection:
         self.closed = False
         self.idle_since = monotonic()
         self._access = access
-        url, proxy = urlsplit(access.server), urlsplit(access.proxy)
-        if url.scheme not in ("https", "http") or proxy.scheme not in ("http", ""):
-            raise Misuse(
-                f"cannot use the address {access.proxy or access.server!r}: holdfast reaches Kubernetes API "
-                "servers by HTTPS and HTTP proxies only"
-            )
-        host, port = url.hostname or "", url.port or (443 if url.scheme == "https" else 80)
+        url, host, port = _split(access.server, "the Kubernetes API server", ("https", "http"))
         self._prefix = url.path.rstrip("/")
-        self._http = http.client.HTTPConnection(proxy.hostname or host, proxy.port or port, timeout=timeout_s)
-        if proxy.hostname:
+        if access.proxy:
+            _, proxy_host, proxy_port = _split(access.proxy, "the proxy for Kubernetes", ("http",))
+            self._http = http.client.HTTPConnection(proxy_host, proxy_port, timeout=timeout_s)
             self._http.set_tunnel(host, port)
+        else:
+            self._http = http.client.HTTPConnection(host, port, timeout=timeout_s)
         self._http.auto_open = 0  # an automatic reconnect by http.client would not use TLS
         tls = access.tls() if url.scheme == "https" else None
         try:

@@ -151,7 +151,9 @@ def _parsed(file: Path) -> dict[str, Any]:
     except yaml.YAMLError as error:
         raise Misuse(f"{file} is not a valid kubeconfig file: {' '.join(str(error).split())}") from None
     if not isinstance(content, dict):
-        raise Misuse(f"{file} is not a valid kubeconfig file: it has no contexts")
+        raise Misuse(
+            f"{file} is not a valid kubeconfig file: it must be a YAML mapping with clusters, contexts and users"
+        )
     return cast(dict[str, Any], content)
 
 
