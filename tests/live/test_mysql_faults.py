@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import socket
+import ssl
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -55,6 +57,32 @@ def test_a_connection_of_the_user_gives_its_settings_and_not_its_transaction(mys
         MySqlStore(pymysql.connect(**server, defer_connect=True))
     with pytest.raises(Misuse, match="a URL or a connection of PyMySQL"):
         MySqlStore(object())
+
+
+@pytest.mark.parametrize("mode", ["", "NO_BACKSLASH_ESCAPES", "ANSI_QUOTES"])
+def test_quotes_and_backslashes_are_stored_as_they_are(admin: Any, mysql_url: str, mode: str) -> None:
+    from holdfast.engines.document.stores.mysql import MySqlStore
+
+    admin("SET GLOBAL sql_mode = %s", (mode,))
+    try:
+        with contextlib.closing(MySqlStore(mysql_url)) as store:
+            version = None
+            for text in ('{"a":"%s"}', "it's", "ends with \\", "\\'", '\\"', "two\nlines\0"):
+                version = store.write("x", text, version, 60)
+                assert store.read("x", 60) == (text, version)
+    finally:
+        admin("SET GLOBAL sql_mode = DEFAULT")
+
+
+def test_certificates_are_loaded_only_to_check_the_server(mysql_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    loaded = list[object]()
+    monkeypatch.setattr(ssl.SSLContext, "load_default_certs", lambda *_: loaded.append("system"))
+    monkeypatch.setattr(ssl.SSLContext, "load_verify_locations", lambda _, file, *rest: loaded.append(file))
+    with holdfast.connect(mysql_url) as hf, hf.lock("x"):
+        assert not loaded
+    with holdfast.connect(f"{mysql_url}&ssl_ca=ca.pem", patience_s=0.1) as hf, pytest.raises(Unavailable):
+        hf.lock("x").acquire()
+    assert set(loaded) == {"ca.pem"}
 
 
 def test_many_who_create_the_same_lock_at_once_see_no_deadlock_and_no_duplicate(mysql_url: str) -> None:

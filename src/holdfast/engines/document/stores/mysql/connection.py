@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 from collections.abc import Sequence
 from typing import Any
 
@@ -25,6 +26,19 @@ REFUSED = (
 )
 
 
+class _PyMySqlConnection(pymysql.connections.Connection):  # type: ignore[misc]
+    """A connection of PyMySQL that loads no certificates unless it checks the server's."""
+
+    def _create_ssl_ctx(self, sslp: Any) -> Any:
+        if sslp:
+            return super()._create_ssl_ctx(sslp)  # pyright: ignore[reportAttributeAccessIssue, reportUnknownMemberType, reportUnknownVariableType]
+        # Without settings for TLS, newer releases of PyMySQL encrypt if the server can, and check no certificate. They
+        # would still load all those of the system, which takes most of the time of connecting.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        return context
+
+
 class MySqlConnection:
     """A connection to a MySQL server, used by one thread at a time.
 
@@ -37,7 +51,7 @@ class MySqlConnection:
         self._where = where
         self._table = table
         try:
-            self._connection: Any = pymysql.connect(
+            self._connection: Any = _PyMySqlConnection(
                 **settings,
                 autocommit=True,
                 charset="utf8mb4",
@@ -54,12 +68,19 @@ class MySqlConnection:
                 f"MySQL at {where} wants an encrypted password: use TLS (?ssl_ca=…), or pip install cryptography"
             ) from error
 
-    def send(self, statement: str, values: Sequence[Any], timeout_s: float) -> tuple[int, Sequence[tuple[Any, ...]]]:
+    def send(self, statement: str, values: Sequence[str], timeout_s: float) -> tuple[int, Sequence[tuple[Any, ...]]]:
         """Run an SQL statement. Return the number of rows that it found or changed, and the rows."""
         self._connection._read_timeout = self._connection._write_timeout = max(0.01, timeout_s)
         with self._connection.cursor() as cursor:
-            count = cursor.execute(statement, values or None)
+            count = cursor.execute(statement % tuple(map(self._literal, values)))
             return count, cursor.fetchall()
+
+    def _literal(self, value: str) -> str:
+        """Return a text as a literal of SQL."""
+        # PyMySQL would escape each double quote of a document, which takes as long as encoding the document.
+        if "'" in value or "\\" in value or not value.isascii():
+            return str(self._connection.escape(value))
+        return f"'{value}'"
 
     def failure(self, error: Exception) -> HoldfastError:
         """Return the exception of holdfast for an error of `send`. Close the connection if the outcome is unknown."""

@@ -104,7 +104,7 @@ class MySqlStore(DocumentStore):
         names = "'version', 'innodb_flush_log_at_trx_commit', 'read_only'"
         return dict(self._query(f"SHOW VARIABLES WHERE Variable_name IN ({names})", (), timeout_s))
 
-    def _query(self, statement: str, values: Sequence[Any], timeout_s: float) -> Sequence[tuple[Any, ...]]:
+    def _query(self, statement: str, values: Sequence[str], timeout_s: float) -> Sequence[tuple[Any, ...]]:
         """Run an SQL query, and return its rows."""
         try:
             return self._send(statement, values, timeout_s)[1]
@@ -112,11 +112,11 @@ class MySqlStore(DocumentStore):
             # A query changes nothing, so report a lost reply as `Unavailable`, which is safe to retry.
             raise Unavailable(*error.args) from None
 
-    def _execute(self, statement: str, values: Sequence[Any], timeout_s: float) -> int:
+    def _execute(self, statement: str, values: Sequence[str], timeout_s: float) -> int:
         """Run an SQL statement, and return how many rows it has changed."""
         return self._send(statement, values, timeout_s)[0]
 
-    def _send(self, statement: str, values: Sequence[Any], timeout_s: float) -> tuple[int, Sequence[tuple[Any, ...]]]:
+    def _send(self, statement: str, values: Sequence[str], timeout_s: float) -> tuple[int, Sequence[tuple[Any, ...]]]:
         until = monotonic() + timeout_s
         pool = self._pool  # use a local variable, because `close()` may replace `self._pool` during this call
         connection = pool.take(timeout_s)
