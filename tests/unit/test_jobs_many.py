@@ -118,7 +118,8 @@ def test_what_the_engine_forgot_of_a_partition_that_was_over_is_made_again(fleet
     gate.touch()
     waits = fleet.logging(f'while [ -e {gate} ] && [ "$1" = "item 0" ]; do sleep 0.01; done')
     running = fleet.start(fleet.member(lines(60), waits, workers=2, partitions=8))
-    until(lambda: running.member._summary.done > 10)
+    # The older state has all of the input, so that only completions are forgotten.
+    until(lambda: running.member._summary.done > 10 and running.member._publisher.is_done)
     with fleet.engine.lock:
         older = copy.deepcopy(fleet.engine.cells)
     until(lambda: running.member._known is not None and len(running.member._known.unfinished) == 1)
