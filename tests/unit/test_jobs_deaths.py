@@ -133,6 +133,26 @@ def test_a_job_that_the_engine_has_lost_is_an_error(fleet: Fleet) -> None:
     losing.join()
 
 
+def test_items_that_the_engine_has_lost_are_an_error_and_run_the_next_time(fleet: Fleet) -> None:
+    gate = fleet.gate(1)
+    member = fleet.member(lines(30), fleet.logging(gate.line), workers=1, partitions=8)
+
+    def lose() -> None:
+        until(lambda: len(fleet.ran) == 1 and member._most_items == 30)
+        with fleet.engine.lock:
+            for name in [name for name in fleet.engine.cells if name.startswith("each2:in:")]:
+                del fleet.engine.cells[name]
+        gate.open()
+
+    losing = threading.Thread(target=lose)
+    losing.start()
+    with pytest.raises(HoldfastError, match="has lost 30 items of job"):
+        member.run()
+    losing.join()
+    assert fleet.member(lines(30), fleet.logging(), partitions=8).run().status == "finished"
+    assert len(fleet.records()) == 30
+
+
 def test_completions_that_the_engine_forgot_are_made_again(fleet: Fleet) -> None:
     """As after a server came back with an older copy of its data, leases included."""
     first, second = fleet.gate(5), fleet.gate(9)

@@ -75,6 +75,7 @@ class JobMember:
         # The job's progress as last read while no process was adding items. Partitions that were finished at that point
         # stay finished, and need not be read again.
         self._known: JobCounters | None = None
+        self._most_items = 0  # the largest number of items that the engine has reported for this job
         self._summary = JobSummary(records.job, "finished", member=owner)
         self._partitions = OwnedPartitions(records, owner)
         wake = partial(self._wake.put, None)
@@ -267,6 +268,11 @@ class JobMember:
             # have restarted with older data than was cached here.
             counters = self._count(None)
             is_over = not counters.unfinished
+        if is_over and counters.items < self._most_items:
+            raise HoldfastError(
+                f"the engine has lost {self._most_items - counters.items:,} items of job {self._records.job!r}, "
+                "which may not have run: run the job again with its input"
+            )
         self._known = None if publishing else counters
         if self._show is not None:
             commands, owned = len(self._partitions.commands), len(self._partitions.owned)
@@ -294,6 +300,7 @@ class JobMember:
         """
         done_here = {part: part.done for part in list(self._partitions.owned.values())}
         self._counters = counters = self._records.count(self._partitions.state, known)
+        self._most_items = max(self._most_items, counters.items)
         for part, done in done_here.items():
             if counters.counters[part.partition].done < done:
                 # The engine counts fewer completed items than this process has recorded, so it must
