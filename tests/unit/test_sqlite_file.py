@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from holdfast.contract import TOMBSTONE_S
-from holdfast.engines.sqlite import clock
+from holdfast.engines.sqlite import clock, database
 from holdfast.engines.sqlite.engine import SqliteEngine, default_path, default_scope, default_url
 from holdfast.engines.sqlite.file import NETWORK, file_system
 from holdfast.errors import Misuse, Unavailable
@@ -238,3 +238,22 @@ def test_namespaces_do_not_see_each_other(tmp_path: Path) -> None:
         assert len(link.call(engine.list(""), 5.0)) == 1
         link.close()
     assert one.identity != other.identity
+
+
+def test_a_file_that_is_created_just_after_it_was_found_missing_is_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path, open_empty = tmp_path / "locks.db", database.open_empty
+
+    def create_meanwhile() -> sqlite3.Connection:
+        database.open_file(path).close()
+        return open_empty()
+
+    def file_in_use(connection: sqlite3.Connection, *_: object) -> str:
+        return connection.execute("PRAGMA database_list").fetchone()[2]
+
+    monkeypatch.setattr(database, "open_empty", create_meanwhile)
+    monkeypatch.setattr(database, "FILE_CHECK_S", 0.0)
+    file = database.SqliteFile(path, creates=False)
+    assert [file.run(file_in_use, 30.0) for _ in range(2)] == ["", str(path)]
+    file.close(30.0)

@@ -230,8 +230,10 @@ class SqliteFile:
                 f"this process was forked in the middle of a transaction on {self.path} and cannot use the file: start "
                 "processes with the method 'spawn', or fork while no call to holdfast is running"
             )
-        connection = open_file(self.path) if self._creates or not is_missing(self.path) else open_empty()
-        self.file = self._file_at_path()
+        if self._creates or not is_missing(self.path):
+            connection, self.file = open_file(self.path), self._file_at_path()
+        else:
+            connection, self.file = open_empty(), NO_FILE
         if self._connection is not None:  # a signal handler has already opened another connection
             connection.close()
             return self._connection
