@@ -29,7 +29,10 @@ def check_name(name: object, what: str = "name") -> str:
     try:
         size = len(name.encode())
     except UnicodeEncodeError:
-        raise Misuse(f"the {what} {shown(name)} holds half of a surrogate pair, which no engine can store") from None
+        raise Misuse(
+            f"the {what} {shown(name)} cannot be stored, because it contains half of a surrogate pair, which "
+            "cannot be encoded in UTF-8"
+        ) from None
     if not 1 <= size <= MAX_NAME_BYTES:
         raise Misuse(
             f"a {what} must be 1 to {MAX_NAME_BYTES} bytes long in UTF-8, but this one has {size}: {name[:40]!r}"

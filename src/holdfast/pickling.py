@@ -58,8 +58,9 @@ def reduce(kind: str, make: Callable[[], Any], is_closed: bool) -> tuple[Callabl
         raise
     except Exception as error:
         raise Misuse(
-            f"this {kind} cannot be passed to another process ({error}): to make it picklable, connect it by "
-            "a URL, and use module-level functions as its hooks"
+            f"this {kind} cannot be passed to another process ({error}): to make it picklable, create it from "
+            "a URL rather than a connection object, and pass only module-level functions as hooks (event "
+            "callbacks)"
         ) from error
 
 

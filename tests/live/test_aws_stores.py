@@ -207,7 +207,10 @@ def test_keys_of_all_partitions_are_listed_in_order(dynamodb_url: str, monkeypat
 @pytest.mark.parametrize(
     ("url", "says"),
     [
-        ("dynamodb://key:secret@eu-west-1/locks", "has no password: boto3 finds the credentials"),
+        (
+            "dynamodb://key:secret@eu-west-1/locks",
+            "has no password or user name, so remove them: boto3 takes the credentials",
+        ),
         ("dynamodb://eu-west-1/a/b", "is not a valid DynamoDB table name"),
         ("dynamodb://eu-west-1/locks?create=1", "create= must be true or false"),
         ("dynamodb://eu-west-1/locks?endpoint=127.0.0.1:8000", "endpoint= must be a URL"),

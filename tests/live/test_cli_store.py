@@ -96,7 +96,7 @@ def test_the_doctor_checks_the_nodes_of_a_store(tmp_path: Path) -> None:
         (("set-url", "s", "a"), "write it as NODE=URL"),
         (("set-url", "s", "a=http://b"), "cannot be a node of a store"),
         (("set-url", "s", "a=redis://b", "a=redis://c"), "a node is given twice"),
-        (("wait", "s"), "there is no store 's' here"),
+        (("wait", "s"), "there is no store 's' on this engine"),
     ],
 )
 def test_mistakes_about_nodes_are_told(words: tuple[str, ...], told: str, tmp_path: Path) -> None:

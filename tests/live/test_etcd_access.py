@@ -270,7 +270,7 @@ def _old_server(listener: socket.socket, release: bytes = b"3.3.25", goes_away: 
         ("etcd://a?ttl_s=3", "knows no option ttl_s"),
         ("etcd://a?ca=x", "needs TLS: use etcds://"),
         ("etcd://ann@a", "takes user:password before the @"),
-        ("etcds://a?ca=/nowhere", "could not read its ca, cert or key"),
+        ("etcds://a?ca=/nowhere", "could not read the TLS file given as ca=, cert= or key="),
         ("etcds://a?key=x", "add cert="),
         ("etcds://a?verify=maybe", "verify must be yes or no"),
         ("etcd://ann:s3cret:x@@a:b", "is not a host"),

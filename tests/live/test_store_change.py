@@ -339,8 +339,8 @@ def test_the_command_looks_after_a_list_of_nodes_as_well(nodes: QuorumServers, t
         (("create", "s", "--node", "http://a"), "cannot be a node of a store"),
         (("create", "s", "--node", "redis://a,colour=red"), ",weight=W and ,zone=Z"),
         (("create", "s", "--node", "redis://a", "--node", "redis://a"), "is given twice"),
-        (("status", "s"), "there is no store 's' here"),
-        (("apply", "s", "--remove", "x"), "there is no store 's' here"),
+        (("status", "s"), "there is no store 's' on this engine"),
+        (("apply", "s", "--remove", "x"), "there is no store 's' on this engine"),
         (("apply", "s", "--weight", "x"), "NODE=WEIGHT"),
     ],
 )

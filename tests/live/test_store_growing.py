@@ -23,7 +23,7 @@ def test_an_engine_takes_over_the_list_in_code_and_then_nodes_can_be_added(tmp_p
         holdfast.ShardedStore(urls[:3], name="s", **numbers) as listed,
     ):
         listed.set_many(VALUES)
-        with pytest.raises(Misuse, match="another name, weight, zone or number"):
+        with pytest.raises(Misuse, match="give the same names, weights, zones, quorum sizes and numbers"):
             StoreAdmin.create(hf, "s", urls[:3], adopt=True, **wrong)
         with pytest.raises(Misuse, match="there is no store"):
             StoreAdmin(hf, "s").status()

@@ -126,7 +126,9 @@ def test_it_listens_beyond_loopback_with_a_token_only(monkeypatch: pytest.Monkey
         "example.org:80": "example.org",
     }
     for where, host in wheres.items():
-        with pytest.raises(Misuse, match=f"^{host} can be .* the console needs a token there: set {TOKEN}"):
+        with pytest.raises(
+            Misuse, match=f"^{host} can be .* the console needs a token to restrict access: set {TOKEN}"
+        ):
             listen(where, ConsoleSettings(engine=""))
     monkeypatch.setenv(TOKEN, "short")
     with pytest.raises(Misuse, match="16 at least are needed"):

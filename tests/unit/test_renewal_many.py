@@ -214,7 +214,7 @@ def test_a_release_that_raises_is_tried_again_after_a_pause(
         runtime.session.renewer.release_unused(claim_state)
         drive(runtime.session.renewer._round())
     messages = [record.getMessage() for record in caplog.records]
-    assert messages == ["a call that releases leases failed; it will be repeated"]
+    assert messages == ["a background request to release leases failed, and will be retried"]
     assert runtime.next_round_at() > runtime.time
     runtime.pass_time(1.0)
     drive(runtime.session.renewer._round())

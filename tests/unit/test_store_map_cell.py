@@ -75,7 +75,7 @@ def test_who_watches_sees_a_change(client: holdfast.sync.Client) -> None:
 
 
 def test_where_nobody_founded_a_store_that_is_told(client: holdfast.sync.Client) -> None:
-    with pytest.raises(Misuse, match="there is no store 's' here"):
+    with pytest.raises(Misuse, match="there is no store 's' on this engine"):
         drive(books.load(client.session, "s"))
     book = opened(client)
     with pytest.raises(Misuse, match="holdfast store create"):

@@ -70,7 +70,10 @@ with --once the one of CMD.
     default=5,
     show_default=True,
     metavar="N",
-    help="Start CMD again up to N times within --window. After that, let another machine lead.",
+    help=(
+        "If CMD ends or fails, start it again, up to N times within --window. After that, give up the "
+        "leadership, so that another machine runs CMD."
+    ),
 )
 @click.option(
     "--window",

@@ -205,7 +205,10 @@ def set_url(client: Client | None, name: str, map: StoreMap | None, urls: tuple[
     prints the updated list for you to put into your code.
     """
     if len(dict(urls)) < len(urls):
-        raise Misuse("a node is given twice: give only one new URL for each node")
+        raise Misuse(
+            "a node is given twice in this command to change the URLs of a store's nodes: name each node once, "
+            "with its new URL"
+        )
     changed = StoreAdmin(client, name, map=map).set_urls(dict(urls))
     say(f"changed the URLs of {', '.join(dict(urls))}; before you stop another server, run {changed.command('wait')}")
     if map is not None:

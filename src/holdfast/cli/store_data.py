@@ -152,7 +152,9 @@ def import_(store: ShardedStore, source: str, replace: bool, dry_run: bool, pref
     if "://" in source or source.startswith(("file:", "env:")):
         url = read_url(source)
         if url.partition(":")[0] not in REDIS:
-            raise Misuse(f"data are imported from a file, or from a Redis server as redis://host, not from {url!r}")
+            raise Misuse(
+                f"cannot import from {url!r}: the source must be a file, or a Redis server given as redis://host"
+            )
         if not _import_redis(store, url, prefix, replace=replace, dry_run=dry_run, delete=delete):
             sys.exit(1)
         return

@@ -46,8 +46,8 @@ def nodes_in_file(path: str) -> Nodes:
     found = describe(path)
     if found.options:
         raise Misuse(
-            f"{path}: a store has no {next(iter(found.options))} setting, so remove it: this file must list only "
-            "the store's nodes"
+            f"{path}: a store has no {next(iter(found.options))} setting, so remove that setting from the "
+            "file, which must list only the store's nodes"
         )
     nodes: list[tuple[str, Server]] = []
     for name, (weight, zone) in found.nodes.items():

@@ -151,7 +151,7 @@ class Console:
         self._check_change(request)
         election = self._client.election((await _read_body(request, name=str))["name"])
         leader = await run_in_threadpool(functools.partial(election.hand_over, timeout_s=HAND_OVER_S))
-        log.warning("handed over %s to %s", election.name, leader.owner)
+        log.warning("handed over the leadership of %s to %s", election.name, leader.owner)
         self._hub.refresh()
         return JSONResponse({"owner": leader.owner})
 
@@ -170,7 +170,7 @@ class Console:
             planned = await run_in_threadpool(self._stores.plan, store, node)
             return JSONResponse({"epoch": planned.before.epoch, "plan": str(planned)})
         await run_in_threadpool(self._stores.drain, store, node, epoch)
-        log.warning("draining %s of the store %s", node, store)
+        log.warning("draining the node %s of the store %s: its data is being moved to the other nodes", node, store)
         return JSONResponse({"epoch": epoch})
 
     def _check_change(self, request: Request) -> None:

@@ -137,7 +137,10 @@ class Candidacy:
             self.note("leads", "", leads_at)
             await cells.put(session, self._opening, self._record_at(leads_at), (), deadline)
         except OutcomeUnknown as error:
-            raise Unavailable(f"this candidate was elected, but could not publish that it leads: {error}") from error
+            raise Unavailable(
+                "this candidate was elected leader, but could not confirm that its leadership was recorded for "
+                f"other clients to see: {error}"
+            ) from error
         except StaleToken:
             raise LeaseLost(
                 lost_message(

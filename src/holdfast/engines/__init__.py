@@ -100,7 +100,9 @@ def resolve(target: Any, namespace: str, scope: Scope | None) -> Engine:
         from .sqlite.engine import default_url
 
         log.warning(
-            "no engine was named (connect(url) or HOLDFAST_URL): using %s, for this machine only", default_url()
+            "no engine was named in connect(url) or HOLDFAST_URL, so locks are stored in the local SQLite "
+            "file %s, and are not shared with other machines",
+            default_url(),
         )
     engine = engine_for(target_or_default(target), namespace)
     scopes = ("process", "machine", "fleet")

@@ -127,7 +127,7 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         with self._tick_lock:
             leadership, self._leadership = self._leadership, None
             if leadership is not None:
-                log.info("%s asks Celery beat to hand over %s", request.owner, self._election.name)
+                log.info("%s asks Celery beat to hand over the leadership of %s", request.owner, self._election.name)
                 self._stays_out_until = monotonic() + request.stay_out_s
                 leadership.resign()
 

@@ -102,7 +102,10 @@ class CapturedOutput:
                 self._copier.start()
                 self._files = files.pop_all()
         except (OSError, RuntimeError) as error:
-            raise HoldfastError(f"the output of CMD cannot be captured ({error}): use fewer --workers") from error
+            raise HoldfastError(
+                f"the output of CMD cannot be captured ({error}): each running command needs open files and a "
+                "thread for that, so use fewer --workers"
+            ) from error
 
     def settle(self) -> bool:
         """Collect the remaining output of a command that has exited. Return whether processes that the command

@@ -142,7 +142,10 @@ class BoundedLoads:
         with self._writing:
             placement = self._current()
             if len(self) and not len(placement):
-                raise Misuse(f"there are no nodes for {len(self)} keys to move to: call add_node first")
+                raise Misuse(
+                    f"there are no nodes left, so the {len(self)} keys that are already placed cannot be "
+                    "reassigned: call add_node first"
+                )
             return self._settled(placement)
 
     def _settled(self, placement: Placement) -> Moves:

@@ -230,7 +230,7 @@ class Plan:
             replicas, copies, keys, ideal = data["replicas"], data["copies"], data["keys"], data["ideal"]
             steps = tuple(_read_step(number, step, keys is None) for number, step in enumerate(data["steps"]))
         except KeyError as missing:
-            raise Misuse(f"a plan's saved data lacks the field {missing}") from None
+            raise Misuse(f"cannot load the saved plan for moving keys: its data lacks the field {missing}") from None
         except (TypeError, AttributeError) as wrong:
             raise Misuse(
                 f"the plan cannot be loaded, because this is not a plan's data as written by Plan.to_dict(): {wrong}"

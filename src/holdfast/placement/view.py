@@ -71,7 +71,7 @@ class PlacementView(Lookup):
         key stay the same. Unknown names are ignored.
         """
         if not is_whole(n):
-            raise Misuse(f"n must be a whole number, not {shown(n)}")
+            raise Misuse(f"n must be a whole number (how many nodes to return for the key), not {shown(n)}")
         table = self._table
         state: PlacementState = table.state
         excluded = checked_exclude(exclude) if exclude else frozenset[str]()

@@ -65,7 +65,7 @@ class RunLock:
     ) -> None:
         engine = client.capabilities
         if holders is not None and not 1 <= holders <= MOST_HOLDERS:
-            raise Misuse(f"a lock has from 1 to {MOST_HOLDERS:,} holders, not {holders}")
+            raise Misuse(f"a lock can be shared by 1 to {MOST_HOLDERS:,} holders at once, not {holders}")
         if holders != 1 and not engine.weighted:
             raise Unsupported(
                 f"the {engine.engine} engine has locks for one holder at a time only: use another engine to share "

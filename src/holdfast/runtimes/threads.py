@@ -34,8 +34,8 @@ def drive(protocol: Coroutine[Any, Any, T]) -> T:
         return stop.value  # type: ignore[no-any-return]
     protocol.close()
     raise RuntimeError(
-        f"the coroutine {protocol!r} awaited something other than a method of ThreadRuntime, which the blocking "
-        "API cannot wait for"
+        f"internal error: the blocking API runs the coroutine {protocol!r} without an event loop, but it "
+        "awaited something that needs one; it may await only the blocking methods of ThreadRuntime"
     )
 
 

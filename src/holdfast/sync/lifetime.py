@@ -117,7 +117,10 @@ def reduce_client(engine: Capabilities, again: Callable[[], Any] | None, is_clos
     Raises `Unsupported` if the client's engine exists only in this process, as ``memory://`` does.
     """
     if engine.scope == "process":
-        raise Unsupported("memory:// exists in this process alone: pass a client of another engine, such as sqlite://")
+        raise Unsupported(
+            "a memory:// client cannot be passed to another process, because its locks exist in this process "
+            "alone: pass a client of another engine, such as sqlite://"
+        )
     if again is None:
         raise Misuse("only a client that connect() returned can be passed to another process")
     return pickling.reduce("client", again, is_closed)

@@ -56,9 +56,12 @@ class ScriptedEngine(MemoryEngine):
         block of the returned object, or when `available` is called.
         """
         if op is not None and op not in OPS:
-            raise Misuse(f"op must be one of {', '.join(sorted(OPS))}, not {op!r}")
+            raise Misuse(f"op must be one of {', '.join(sorted(OPS))} (the operation that should fail), not {op!r}")
         if times is not None and times < 1:
-            raise Misuse(f"times must be a positive integer, or None to make all calls fail, not {times!r}")
+            raise Misuse(
+                "times must be a positive integer (the number of calls that should fail), or None to make all "
+                f"calls fail, not {times!r}"
+            )
         fault = Fault(self, float("inf") if times is None else times, op, done)
         self.faults.append(fault)
         return fault

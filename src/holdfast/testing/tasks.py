@@ -73,7 +73,7 @@ class AsyncClock:
         clock moves, all other tasks run until they wait. Only one task at a time may call this.
         """
         if not seconds >= 0:
-            raise Misuse(f"seconds must be 0 or more, not {seconds!r}")
+            raise Misuse(f"the simulated clock cannot go back: seconds must be 0 or more, not {seconds!r}")
         until = self._now + seconds
         self._moving = True
         try:

@@ -89,7 +89,7 @@ class Clock:
         Before the clock moves, wait until ``waiters`` threads of the test wait for a lock or for time to pass.
         """
         if not seconds >= 0:
-            raise Misuse(f"seconds must be 0 or more, not {seconds!r}")
+            raise Misuse(f"the simulated clock cannot go back: seconds must be 0 or more, not {seconds!r}")
         with self.changed:
             self._await(lambda: not self._moving and self._waiting_users() >= waiters, f"{waiters} waiting threads")
             until = self._now + seconds

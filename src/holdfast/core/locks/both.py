@@ -224,7 +224,9 @@ def _undo_later(session: Session, old: ForeignLease, error: Exception) -> None:
     background if that is possible.
     """
     if old.marked:
-        log.warning("the release of the old lock (the one of the third-party library) failed, retrying: %s", error)
+        log.warning(
+            "the release of the old lock (the third-party lock that was passed to Both) failed, retrying: %s", error
+        )
         session.runtime.spawn(_repeat_undo(session, old), "holdfast-old-lock")
     else:
         log.warning(

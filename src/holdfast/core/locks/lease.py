@@ -225,7 +225,9 @@ class LeaseBase(OneInProcess):
         if state == "UNSURE":
             raise LeaseLost(f"the lease on {address} could not be renewed and may be lost soon")
         if state == "RELEASED":
-            raise LeaseLost(f"the lease on {address} is no longer held: it was {self._claim_state.ended} before")
+            raise LeaseLost(
+                f"the lease on {address} is no longer held: it was {self._claim_state.ended} before this call"
+            )
         raise LeaseLost(lost_message(self._claim_state, "it expired"))
 
     def on_lost(self, callback: Callable[[], Any]) -> None:
@@ -312,7 +314,10 @@ def parse_detached(session: Session, text: str) -> ClaimState:
     except (ValueError, TypeError, AttributeError):
         raise Misuse("attach() takes the text that Lease.detach() returned, unchanged") from None
     if identity != session.engine.identity:
-        raise Misuse(f"this lease belongs to another engine ({identity}), not to {session.engine.identity}")
+        raise Misuse(
+            f"cannot attach the lease: it belongs to another engine ({identity}), not to this client's engine "
+            f"({session.engine.identity})"
+        )
     claim = Claim(claim_id, weight, ttl_s, session.runtime.inbox)
     claim_state = ClaimState(
         Turnstile(kind, name, capacity), claim, session.runtime.mailbox(), renews=renews, max_hold_s=None

@@ -158,8 +158,8 @@ def _checked(engine: Capabilities, turnstile: Turnstile, weight: int, options: d
         raise Misuse(f"strategy must be Queue(), Adaptive(), Backoff(), Poll() or Spin(), not {shown(spec.strategy)}")
     if spec.sticky and turnstile.kind != "lock":
         raise Misuse(
-            f"sticky is for lock() only, not for a {turnstile.kind}: with sticky=True the client keeps it on "
-            "the server after you release it, which would block other clients"
+            f"sticky is for lock() only, not for a {turnstile.kind}: with sticky=True the client would keep "
+            f"holding the {turnstile.kind} on the server after you release it, which would block other clients"
         )
     batch_s = spec.batch_s
     if batch_s is not None and not (spec.sticky and _is_number(batch_s) and 0 <= batch_s < math.inf):
@@ -245,7 +245,10 @@ def check_patience(patience_s: float) -> float:
     it is a positive, finite number.
     """
     if not (_is_number(patience_s) and 0 < patience_s < math.inf):
-        raise Misuse(f"patience_s must be above 0 seconds and finite, not {shown(patience_s)}")
+        raise Misuse(
+            "patience_s must be above 0 seconds and finite (how long a failed request is retried), not "
+            f"{shown(patience_s)}"
+        )
     return patience_s
 
 

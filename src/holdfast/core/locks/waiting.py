@@ -151,8 +151,8 @@ class Backoff:
     def __post_init__(self) -> None:
         if not 0 < self.first_s <= self.most_s:
             raise Misuse(
-                f"first_s must be above 0 and no greater than most_s, not first_s={self.first_s!r}, "
-                f"most_s={self.most_s!r}"
+                "first_s must be above 0 and no greater than most_s (they limit the first and the longest "
+                f"pause of the backoff), not first_s={self.first_s!r}, most_s={self.most_s!r}"
             )
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:

@@ -58,7 +58,8 @@ class MemberInfo(NamedTuple):
             return MemberInfo(name, weight, zone, grace_s, base64.b64decode(payload))
         except (ValueError, TypeError):
             raise HoldfastError(
-                "a member of these partitions runs an incompatible release of holdfast; run the same release everywhere"
+                "another process that shares these partitions runs an incompatible release of holdfast; run "
+                "the same release everywhere"
             ) from None
 
 

@@ -62,7 +62,7 @@ class BackgroundReleases:
         try:
             await self._send(batch)
         except Exception:
-            log.exception("a call that releases leases failed; it will be repeated")
+            log.exception("a background request to release leases failed, and will be retried")
             again_at = self._runtime.now() + pause_s(self._runtime, batch[0])
             for claim_state in batch:
                 claim_state.unknown, claim_state.due = True, again_at

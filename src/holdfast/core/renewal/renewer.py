@@ -152,7 +152,7 @@ class Renewer(ClaimRegistry):
         try:
             answered = await self._renew(call.claims, call.until)
         except Exception:
-            log.exception("a call that renews leases failed; it will be repeated")
+            log.exception("a background request to renew leases failed, and will be retried")
             for claim_state in call.claims:
                 claim_state.due = self.runtime.now() + 0.1
         finally:

@@ -52,8 +52,9 @@ class Cells:
             outcome = decide(state)
             if may_be_done and not outcome.reply.accepted:
                 raise OutcomeUnknown(
-                    f"it is unknown whether the write to the cell {name} took effect, because other clients "
-                    "have written to the cell since"
+                    f"it is unknown whether the write to the cell {name} (a lock-protected value) took "
+                    "effect: it was not confirmed, and other clients have written to the cell since, so its "
+                    "result can no longer be checked"
                 )
             return outcome
 

@@ -100,7 +100,7 @@ class Line:
             if self._locks is not None:
                 self._locks.release(CALL_S)
         except (HoldfastError, OSError) as error:
-            log.debug("the connection for advisory locks broke: %s", error)
+            log.debug("the database connection that waits on advisory locks broke: %s", error)
             self._drop_connection()
         finally:
             self._place = None
@@ -115,7 +115,7 @@ class Line:
             try:
                 self._follow(place)
             except (HoldfastError, OSError) as error:
-                log.debug("the connection for advisory locks broke: %s", error)
+                log.debug("the database connection that waits on advisory locks broke: %s", error)
                 self._drop_connection()
             except Exception:
                 log.exception("unexpected error while waiting for the previous client in a lock's queue")

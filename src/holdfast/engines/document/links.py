@@ -221,7 +221,9 @@ class DocumentLink:
         except HoldfastError as error:
             log.debug("cannot read the queue of %s to check for changes: %s", turnstile.address, error)
         except Exception:
-            log.exception("the queue of %s could not be read", turnstile.address)
+            log.exception(
+                "unexpected error while reading the queue of clients that hold or wait for %s", turnstile.address
+            )
 
     def _receive(self, turnstile: Turnstile, document: Document | None) -> None:
         """Handle a change notification for the document that stores a lock's queue. If ``document`` is None (it was

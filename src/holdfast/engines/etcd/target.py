@@ -48,7 +48,9 @@ class TlsSettings:
                 context.load_cert_chain(options["cert"], options.get("key"), options.get("key_password"))
             context.set_alpn_protocols([protocol])
         except (OSError, ssl.SSLError) as error:
-            raise Misuse(f"etcds:// could not read its ca, cert or key: {error}") from None
+            raise Misuse(
+                f"could not read the TLS file given as ca=, cert= or key= in the etcds:// URL: {error}"
+            ) from None
         if options.get("verify") == "no":
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         return context
@@ -115,7 +117,7 @@ def target_at(url: str) -> EtcdTarget:
     user, colon, password = login.partition(":")
     if at and not (user and colon):
         raise Misuse(
-            f"{scheme}:// takes user:password before the @; in a password, write the characters / ? @ as %2F %3F %40"
+            f"{scheme}:// takes user:password before the @; in a password, write / as %2F, ? as %3F and @ as %40"
         )
     if scheme == "etcd" and options:
         raise Misuse(f"the URL option {', '.join(sorted(options))} needs TLS: use etcds:// instead of etcd://")
@@ -142,7 +144,7 @@ def _hosts(text: str, scheme: str) -> tuple[tuple[str, int], ...]:
 def _tls(options: dict[str, str]) -> TlsSettings:
     verify = options.get("verify", "yes")
     if verify not in ("yes", "no"):
-        raise Misuse(f"verify must be yes or no, not {verify!r}")
+        raise Misuse(f"the URL option verify must be yes or no, not {verify!r}")
     if "cert" not in options and options.keys() & {"key", "key_password"}:
         raise Misuse("the URL options key= and key_password= need the certificate that they belong to: add cert=")
     return TlsSettings(options)

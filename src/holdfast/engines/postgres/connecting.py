@@ -59,8 +59,9 @@ def libpq_connection(made: Any) -> Any:
         raise Unavailable("the connection factory that was passed to holdfast returned a closed connection")
     if pg.transaction_status != pq.TransactionStatus.IDLE or pg.pipeline_status != pq.PipelineStatus.OFF:
         raise Misuse(
-            "the function that makes connections returned one that is in use, in a transaction or pipeline: "
-            "holdfast never joins your transactions, so make the function open a new connection each time"
+            "your connection factory returned a connection that is already in use, in a transaction or "
+            "pipeline: holdfast never joins your transactions, so the factory must open a new connection "
+            "each time"
         )
     return pg
 

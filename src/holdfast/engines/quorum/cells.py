@@ -189,8 +189,9 @@ def _commit(
     if count_acks(replies) < majority(size):
         if count_answers(replies) >= majority(size):
             raise OutcomeUnknown(
-                "this client's write access to a stored value (cell) was not confirmed by a majority of the "
-                "Redis servers, because another client has opened the cell at the same time"
+                "another client has opened the cell (a lock-protected value) for writing at the same time as "
+                "this one, so a majority of the Redis servers did not confirm that this client may write to "
+                "it"
             )
         raise _partly(replies, count_acks(replies)) or majority_error("open", replies)
 

@@ -242,7 +242,9 @@ def renew(size: int, body: Any, claims: Sequence[tuple[str, RestoredClaim, int]]
         if status is not None:
             found[id] = status
     if not found:
-        raise Unavailable("too few nodes answered to tell whether the lease still holds")
+        raise Unavailable(
+            "too few nodes answered the renewal request to tell whether this client still holds the lease"
+        )
     return found
 
 

@@ -246,7 +246,7 @@ class SharedRedisConnection(asyncio.Protocol):
 
     def fail(self, error: Exception) -> None:
         """Close the connection because of an error. Tasks that wait for a reply get an `OutcomeUnknown` exception."""
-        log.info("closing a connection to Redis at %s: %s", self.where, error)
+        log.info("closing a connection to Redis at %s because of an error: %s", self.where, error)
         self.transport.abort()
 
     def close(self) -> None:

@@ -155,8 +155,8 @@ def _address(text: str, default_port: int, form: str) -> Address:
         host, colon, port = text.partition(":")
     if not is_host(host) or colon not in ("", ":") or (colon and not is_port(port)):
         raise Misuse(
-            f"the hosts in this URL are not valid: the URL should look like {form}; in a password write / ? # "
-            "@ : , as %2F %3F %23 %40 %3A %2C"
+            f"the hosts in this URL are not valid: the URL should look like {form}; if it has a password, "
+            "percent-encode any / ? # @ : , in the password (as %2F %3F %23 %40 %3A %2C)"
         )
     return host, int(port) if colon else default_port
 

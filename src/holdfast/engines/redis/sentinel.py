@@ -109,8 +109,8 @@ class PrimarySearch:
                 "name of the service"
             )
         raise Unavailable(
-            f"no Sentinel leads to a primary of the Redis service {addresses.service!r}; the attempts to find "
-            f"and reach its primary server failed with: {'; '.join(errors)}"
+            f"no Sentinel leads to a primary of the Redis service {addresses.service!r} that can be reached; "
+            f"the errors were: {'; '.join(errors)}"
         )
 
     def _check(

@@ -121,7 +121,10 @@ class SqliteFile:
         try:
             try:
                 if not lock.acquire(timeout=max(0.0, wait_s)):
-                    raise FileBusy(f"{self.path} is busy: other threads of this process use it")
+                    raise FileBusy(
+                        f"{self.path} is busy: timed out waiting for other threads of this process to finish "
+                        "using this SQLite file"
+                    )
                 return self._transact(work)
             finally:
                 self._unlock()

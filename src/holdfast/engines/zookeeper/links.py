@@ -218,8 +218,9 @@ class ZooKeeperLink(ZooKeeperLinkBase):
     def _call(self, request: Request[T], timeout_s: float) -> T:
         if self.session.is_read_by(threading.current_thread()):
             raise Misuse(
-                "a finalizer cannot wait for ZooKeeper in the thread that receives its replies: it can release locks, "
-                "but has to acquire them in another thread"
+                "a finalizer (such as __del__) cannot wait for ZooKeeper here, because it is running in the "
+                "thread that reads ZooKeeper's replies: a finalizer may release locks, but must leave "
+                "acquiring them to another thread"
             )
         until = monotonic() + timeout_s
         if not self.session.ready.is_set() and (error := self._connect(timeout_s)):

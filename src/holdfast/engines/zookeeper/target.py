@@ -106,8 +106,7 @@ def target_at(url: str) -> ZooKeeperTarget:
         user, colon, password = login.partition(":")
         if not (user and colon):
             raise Misuse(
-                f"{scheme}:// takes user:password before the @; in a password, write the characters / ? @ as %2F "
-                "%3F %40"
+                f"{scheme}:// takes user:password before the @; in a password, write / as %2F, ? as %3F and @ as %40"
             )
         options["auth_data"] = [("digest", f"{unquote(user)}:{unquote(password)}")]
     if scheme == "zookeepers":

@@ -140,7 +140,9 @@ class SchedulerCandidate:
         elif job.next_run_time <= now:
             # The job's trigger has no runs left, so remove the job. (If its next run time were in the future, it would
             # be a new job that reuses an old id, and would be kept.)
-            log.info("the job %s has run on another machine, and does not run again", job.id)
+            log.info(
+                "the job %s has run on another machine and has no further runs scheduled, so it is removed", job.id
+            )
             job.remove()
 
     def _on_hand_over(self, request: HandOverRequest) -> None:
@@ -167,7 +169,11 @@ class SchedulerCandidate:
                 if threading.main_thread().is_alive():
                     # Warn only while the main thread is running. After that, the error just means that the program
                     # closed its client on exit.
-                    log.warning("this scheduler runs no more jobs: %s", wrong)
+                    log.warning(
+                        "this scheduler runs no more jobs, because an error has ended its part in the leader "
+                        "election: %s",
+                        wrong,
+                    )
                 return
             except HoldfastError as trouble:
                 log.warning(
@@ -294,7 +300,7 @@ class SchedulerCandidate:
                     self._delay_s = self._look_s
                     self._scheduler.wakeup()
         except Exception as trouble:  # The scheduler itself logs a warning when it next needs the job store.
-            log.debug("looking for new jobs failed: %s", trouble)
+            log.debug("could not check the shared job stores for jobs that other processes have added: %s", trouble)
         finally:
             self._scheduler._jobstores_lock.release()
         self._look_s = max(LOOK_S, (monotonic() - began) / LOOK_SHARE)

@@ -16,8 +16,9 @@ except ModuleNotFoundError as missing:
     if not (missing.name or "").startswith("apscheduler."):
         raise
     raise Unsupported(
-        "this needs APScheduler 3: pip install 'apscheduler>=3.10,<4'. The schedulers of version 4 share their jobs "
-        "through a data store, and need no leader"
+        "holdfast's scheduler integration needs APScheduler 3: pip install 'apscheduler>=3.10,<4'. With "
+        "APScheduler 4 you do not need this integration, because its schedulers coordinate through a shared "
+        "data store"
     ) from missing
 
 

@@ -47,9 +47,10 @@ async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
     found = replace(map, store=next(iter(stores)), epoch=epoch, in_cell=True)
     if replace(found, in_cell=False).is_static and found.store != _static_id(map):
         raise Misuse(
-            "this store was created by programs that list these nodes in their code, but with another name, "
-            "weight, zone or number (of replicas, of partitions, or in a quorum): give the same settings as "
-            "those programs (for ShardedStore.cache, the defaults are --replicas 2 --write 1 --read 1)"
+            "this store was created by programs that list these nodes in their code, and their settings "
+            "differ from the given ones: give the same names, weights, zones, quorum sizes and numbers of "
+            "replicas and partitions as those programs (for ShardedStore.cache, the defaults are --replicas "
+            "2 --write 1 --read 1)"
         )
     for name, marker in markers.items():
         if not marker.belongs_to(name):

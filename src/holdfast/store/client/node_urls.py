@@ -84,8 +84,8 @@ async def _running_servers(access: RunningStore, map: StoreMap, names: set[str])
 def _refuse_copy(name: str, former: str) -> None:
     if os.path.exists(former):
         raise Misuse(
-            f"the database file of the node {name} is still at {former}, its old location: move it to the new "
-            "one, and do not copy it"
+            f"the database file of the node {name} is still at {former}, its old location: move the file to "
+            "the new location instead of copying it"
         )
 
 

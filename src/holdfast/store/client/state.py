@@ -101,7 +101,10 @@ class StoreClientState:
         # Raises `Misuse` if `map` belongs to a different store than the one that this client uses.
         present = self.registers.map
         if map.store != present.store:
-            raise Misuse(f"the store {map.name!r} was replaced by another store of the same name: make a new client")
+            raise Misuse(
+                f"the store {map.name!r} was replaced by another store of the same name since this client "
+                "connected: make a new client"
+            )
         if (map.epoch, len(map.done)) >= (present.epoch, len(present.done)):
             self.servers.update(map.servers)
             self.registers.map = map

@@ -342,8 +342,8 @@ def address(url: object) -> tuple[str, ...]:
         host, port = parts.hostname, parts.port
     except ValueError:
         raise Misuse(
-            f"{SecretUrl(url)!r} is not a valid URL: its host or port is not valid; in a password write / ? # "
-            "@ : , as %2F %3F %23 %40 %3A %2C"
+            f"{SecretUrl(url)!r} is not a valid URL: its host or port is not valid; if it has a password, "
+            "percent-encode any / ? # @ : , in the password (as %2F %3F %23 %40 %3A %2C)"
         ) from None
     if "://" not in url or scheme not in SCHEMES:
         known = ", ".join(f"{scheme}://" for scheme in SCHEMES)

@@ -161,7 +161,7 @@ def number_in(key: bytes, value: bytes | None) -> int:
 def number_as_value(number: int) -> bytes:
     """Return a number as decimal text. Raise `Misuse` if it has too many digits for a counter."""
     if abs(number) >= _TOO_LARGE:
-        raise Misuse(f"a counter has at most {_MOST_DIGITS} digits, so nothing was added")
+        raise Misuse(f"nothing was added to the counter, because a counter has at most {_MOST_DIGITS} digits")
     return b"%d" % number
 
 

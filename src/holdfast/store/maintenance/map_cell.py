@@ -57,7 +57,7 @@ async def load(session: Session, name: str) -> StoreMap:
     value = (await cells.read(session, address, ())).value
     map = None if value is None else StoreMap.from_bytes(value)
     if map is None or map.epoch == BEGUN:
-        raise Misuse(f"there is no store {name!r} here; create it: holdfast store create {name} --node URL …")
+        raise Misuse(f"there is no store {name!r} on this engine; create it: holdfast store create {name} --node URL …")
     return map
 
 

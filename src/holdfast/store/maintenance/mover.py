@@ -147,8 +147,8 @@ class DataMover:
                 raise Misuse(f"cannot move data to node {name}, because it {belongs_elsewhere(marker.store)}")
             if not marker.belongs_to(name):
                 raise Misuse(
-                    f"node {name} is the server of a node with another name: two nodes of a store cannot "
-                    "share a server, so check its URL"
+                    f"the server given for node {name} already belongs to a node with another name: two nodes "
+                    "of a store cannot share a server, so check the URL"
                 )
             await self._pages(partial(drop_page, map, name, partial(_keeps, map, name)))
             if name not in map.nodes:

@@ -308,7 +308,9 @@ def others_written(others: bool) -> Generator[None]:
         yield
     except Unavailable as error:
         if others:
-            raise OutcomeUnknown(f"some keys are written, and others are not: {error}") from None
+            raise OutcomeUnknown(
+                f"the write of several keys failed partway, so some keys are written, and others are not: {error}"
+            ) from None
         raise
 
 

@@ -43,7 +43,10 @@ def _checked(replies: list[Any]) -> list[Any]:
     """Return the replies of a Redis server, or raise the first error among them."""
     for reply in replies:
         if type(reply) is ErrorReply:
-            raise Unsupported(f"this Redis does not report written keys (local= needs Redis 6 or newer): {reply.text}")
+            raise Unsupported(
+                "this Redis does not report written keys to its clients, which the in-process cache needs to "
+                f"stay up to date (local= needs Redis 6 or newer): {reply.text}"
+            )
         if isinstance(reply, HoldfastError):
             raise reply
     return replies

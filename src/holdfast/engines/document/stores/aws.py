@@ -183,8 +183,8 @@ def parse(url: str, options: Mapping[str, str]) -> tuple[str, str, dict[str, str
     scheme, _, rest = address.partition("://")
     if "@" in rest:
         raise Misuse(
-            f"a {scheme}:// URL has no password: boto3 finds the credentials in environment variables, in ~/.aws, or "
-            "by the role of the machine"
+            f"a {scheme}:// URL has no password or user name, so remove them: boto3 takes the credentials "
+            "from environment variables, from ~/.aws, or from the machine's IAM role"
         )
     found = parse_options(query, may_be_empty=False)
     if unknown := sorted(set(found) - set(options)):

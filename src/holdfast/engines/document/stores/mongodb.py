@@ -60,7 +60,8 @@ class MongoStore(DocumentStore):
             self.access = _access(self._url, self._where)
         elif not isinstance(client, pymongo.MongoClient):
             raise Misuse(
-                f"MongoStore takes a pymongo.MongoClient or a URL, also for asyncio, not {shown(type(client).__name__)}"
+                "MongoStore takes a pymongo.MongoClient or a URL, even in an asyncio program, not "
+                f"{shown(type(client).__name__)}"
             )
         else:
             self._client = client
@@ -117,7 +118,7 @@ class MongoStore(DocumentStore):
         try:
             documents.create_index("expires", expireAfterSeconds=0)
         except OperationFailure as error:
-            log.warning("MongoDB will not delete old documents: %s", error)
+            log.warning("could not create a TTL index, so MongoDB will not delete old documents: %s", error)
 
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch:
         return MongoWatch(lambda: self._documents(opens=False), report)

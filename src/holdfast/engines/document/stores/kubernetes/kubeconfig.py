@@ -61,8 +61,8 @@ class KubeconfigAccess(ClusterAccess):
             known = ", ".join(sorted(config["contexts"])) or "none"
             what = f"no context {shown(name)}" if name else "no current context"
             raise Misuse(
-                f"the kubeconfig {self._files} has {what}; known: {known} (choose one with "
-                "kubernetes://CONTEXT/NAMESPACE, and write a / in a name as %2F)"
+                f"the kubeconfig {self._files} has {what}; known: {known} (choose one of these contexts with "
+                "kubernetes://CONTEXT/NAMESPACE, and write a / in its name as %2F)"
             )
         chosen: Fields = config["contexts"][name]
         try:

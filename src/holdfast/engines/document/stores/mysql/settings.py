@@ -39,8 +39,8 @@ def parse_url(url: str, table: str) -> tuple[dict[str, Any], str]:
     host, port = _host_and_port(server)
     if "@" in parts.path or not is_host(host) or not is_port(port):
         raise Misuse(
-            "the host or port in this mysql:// URL is not valid; in a password write / ? # @ : % as "
-            "%2F %3F %23 %40 %3A %25"
+            "the host or port in this mysql:// URL is not valid; if it has a password, percent-encode any / "
+            "? # @ : % in the password (as %2F %3F %23 %40 %3A %25)"
         )
     database = unquote(parts.path.strip("/"))
     if not database or "/" in database:

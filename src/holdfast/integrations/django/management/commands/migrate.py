@@ -42,8 +42,8 @@ class Command(_migrate.Command):  # type: ignore[misc]
             ) from lost
         except Unavailable as away:
             raise _base.CommandError(
-                f"{away}. If no other process migrates now, use migrate --no-lock to run the migrations without "
-                "the lock"
+                f"{away}. If no other process is migrating this database, use migrate --no-lock to run the "
+                "migrations without the lock"
             ) from away
 
     def _acquire(self, database: str, verbosity: int) -> Lease:
