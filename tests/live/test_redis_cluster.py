@@ -231,7 +231,7 @@ def test_without_a_replica_a_dead_primarys_names_are_unavailable_and_the_others_
     set_patience(client, 2.0)
     dead.kill()
     with pytest.raises(Unavailable, match=rf"slot {lock_slot(lost)} of the cluster is not served"):
-        client.lock(lost).acquire(timeout_s=60)
+        client.lock(lost).try_acquire()
     assert gone.wait_lost(60)  # by its time
     renewed(lease, client)
     renewed(lease, client)
