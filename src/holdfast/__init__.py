@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import importlib
 
-TYPE_CHECKING = False  # type checkers take this for True; importing typing would double the cost of this module
+# Type checkers treat this name as True. Importing it from `typing` would double this module's import time.
+TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 

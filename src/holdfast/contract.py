@@ -93,9 +93,9 @@ class BlockingLink(Protocol):
     Any thread may call any method, also after an interrupt such as Ctrl-C.
     """
 
-    # Normally a background thread receives the server's notifications. Some implementations of this protocol have an
-    # extra attribute, ``reading``, with which a thread that waits for a lock can receive them directly. See
-    # `runtimes.threads.SignalReading`.
+    # Notifications from the server are normally received by a background thread. An implementation may also let a
+    # thread that is waiting for a lock receive them itself. To do so, it provides an optional attribute ``reading``
+    # (see `runtimes.threads.SignalReading`).
 
     @property
     def inbox(self) -> str:
@@ -221,10 +221,12 @@ class Engine(Protocol):
         ...
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:
-        """Build a request that removes a claim (a client's entry) from the queue of a lock.
+        """Build a request that releases the lock ``turnstile`` or stops waiting for it, by removing the entry
+        ``claim_id`` from the lock's queue.
 
-        The next clients are then admitted. The result says whether the claim was in the queue. With ``tombstone``, a
-        delayed copy of the `enter` request cannot add the claim again.
+        The lock then passes to the next waiting clients. The request's result says whether the entry
+        existed. If ``tombstone`` is true, the server remembers the removal, so that a delayed `enter`
+        request cannot add the entry again.
         """
         ...
 
@@ -250,11 +252,11 @@ class Engine(Protocol):
         ...
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
-        """Build a request that returns one page of a list of locks, groups and other queues.
+        """Build a request that lists the existing locks, groups and other queues, one page at a time.
 
-        Only queues whose address (kind:name) or name starts with ``prefix`` are listed. ``start`` is empty for the
-        first page, and the ``next`` of the previous page for each other page. The list is not sorted, and may have the
-        same queue on two pages.
+        A queue is listed only if ``prefix`` matches the start of its name or of its address (``kind:name``). For the
+        first page, leave ``start`` empty; after that, pass the previous page's ``next`` field. The list is not sorted,
+        and a queue may appear on two pages.
         """
         ...
 

@@ -123,11 +123,14 @@ def row(
 
 
 def redis(client: Any, token: int | HasToken, command: str, key: str, *arguments: Any) -> Any:
-    """Run a Redis command on ``key`` and return the reply, unless a newer holder has used the key.
+    """Run a Redis command on ``key`` under the fencing token ``token``, and return the reply.
 
-    Reading the key counts as use, too: after that, older holders can no longer write to it. ``client`` is one of
-    redis-py or valkey-py; with an asyncio client, await the result. The highest token is stored under a second key,
-    ``{KEY}:fence``, which is never removed. Raises `StaleToken` if a newer holder has used the key.
+    Raises `StaleToken`, without running the command, if the key was already accessed with a higher token,
+    that is, by a later holder of the lock. Reads count too: once a holder has read the key, earlier holders
+    can no longer write to it.
+
+    ``client`` is a redis-py or valkey-py client; with an asyncio client, await the result. The highest token is stored
+    under a second key, ``{KEY}:fence``, which is never removed.
     """
     number = token_of(token)
     fence_key, other = _fence_keys(key)
@@ -171,8 +174,8 @@ def _fence_keys(key: str) -> tuple[str, str]:
     The first is the usual name. The second is for a Redis cluster, where the name must be in the same hash slot as
     ``key``; it is empty if the first name already is.
     """
-    # The braces are a Redis Cluster hash tag, which puts the token's key into the same hash slot as `key`. Do not
-    # change the format of `name`, because existing data is stored under it.
+    # `name` is the Redis key that stores the fencing token for `key`. The braces are a Redis Cluster hash tag, which
+    # puts both keys into the same hash slot. Do not change this format, because existing tokens are stored under it.
     name = f"{key}:fence" if re.search(r"\{[^}]", key) else f"{{{key}}}:fence"
     slot = _slot(key)
     if _slot(name) == slot:
@@ -188,7 +191,9 @@ def _slot(key: str) -> int:
 
 
 def _result(reply: Any, token: int, key: str) -> Any:
-    """Return the reply of a Redis command. Raises `StaleToken` if the fencing token was too old."""
+    """Extract a Redis command's result from ``reply``, the reply of the script that checks the fencing token before
+    running the command. Raises `StaleToken` if ``token`` was too old for ``key``.
+    """
     if not reply[0]:
         raise StaleToken(f"token {token} is too old for the key {key!r}: another client has held the lock since")
     return reply[1] if len(reply) > 1 else None

@@ -69,10 +69,10 @@ class PlainLock:
 
 
 class HoldfastLock(PlainLock):
-    """An adapter for using a holdfast lock, rather than another library's, as the ``old`` one of the two locks
-    that `Both` holds together.
+    """An adapter that lets a holdfast lock be used as the ``old`` argument of `Both`.
 
-    Unlike other libraries' locks, it needs no clean-up after an interrupted ``acquire``.
+    `Both` holds an old and a new lock together, and the old one normally comes from another library. Unlike such locks,
+    a holdfast lock needs no clean-up after an interrupted ``acquire``.
     """
 
     marked = True
@@ -96,9 +96,10 @@ class HoldfastLock(PlainLock):
 
 
 class RedisPyLock(PlainLock):
-    """An adapter for the blocking and the asyncio lock of redis-py.
+    """An adapter for redis-py's ``Lock``, in both its blocking and its asyncio version.
 
-    The adapter chooses the lock's token, so that it can delete the key which an interrupted ``acquire`` may have set.
+    redis-py identifies a lock's owner by a random token. The adapter generates that token itself, so that it can still
+    release the lock if ``acquire`` is interrupted after taking it.
     """
 
     marked = True
@@ -132,11 +133,11 @@ class RedisPyLock(PlainLock):
 
 
 class PythonRedisLock(PlainLock):
-    """An adapter for the locks of python-redis-lock.
+    """An adapter for the locks of the library python-redis-lock.
 
-    Their ``acquire`` takes whole seconds, and a timeout below one second means to wait for ever. It cannot wait for
-    longer than the lock's ``expire``, nor for longer than the socket timeout of its connection. So the adapter rounds
-    the timeout up, and waits in several steps.
+    That library accepts timeouts only in whole seconds, and treats one below a second as no timeout, so the adapter
+    rounds timeouts up. It also cannot wait longer than the lock's ``expire`` or the connection's socket timeout, so the
+    adapter splits a long wait into shorter ones.
     """
 
     def __init__(self, lock: Any) -> None:
@@ -206,7 +207,8 @@ class KazooLock(PlainLock):
     async def acquire(self, timeout_s: float | None) -> bool:
         lock = self.lock
         self.lock = type(lock)(lock.client, lock.path, lock.data.decode(), lock._exclude_names)
-        # kazoo's own timeout begins again whenever another waiter gives up, so a timer ends the wait.
+        # kazoo restarts its timeout whenever another waiter gives up. To enforce the real timeout,
+        # cancel the wait from a timer.
         alarm = threading.Timer(timeout_s or 0, self.lock.cancel)
         alarm.daemon = True
         try:
@@ -239,8 +241,8 @@ class KazooLock(PlainLock):
 
 
 class ToozLock(PlainLock):
-    """An adapter for locks of the tooz library, except those on ZooKeeper. They are kept alive
-    by tooz's own coordinator.
+    """An adapter for a lock of the tooz library with any backend except ZooKeeper. tooz's own
+    coordinator keeps the lock alive.
 
     If ``acquire`` is interrupted while its request is in flight, the lock may stay held until
     its ``lock_timeout`` expires.
@@ -267,10 +269,10 @@ ADAPTERS: dict[str, Callable[[Any], ForeignLease]] = {
 
 
 def adapter_for(lock: Any, on_tasks: bool) -> ForeignLease:
-    """Return an adapter for a lock of another library. ``lock`` can also be a function that returns the lock.
+    """Wrap a third-party library's lock in an adapter with a common interface. ``lock`` can also be a
+    function that returns the lock.
 
-    With ``on_tasks``, the lock has to be one for asyncio, and otherwise a blocking lock. Raises `Misuse` for anything
-    else.
+    It must be an asyncio lock if ``on_tasks`` is true, and a blocking lock otherwise. Raises `Misuse` if it is not.
     """
     if not hasattr(lock, "acquire") and callable(lock):
         lock = lock()

@@ -133,8 +133,8 @@ class ClaimView(NamedTuple):
 class Snapshot:
     """The queue of a lock, semaphore, election or group at one moment.
 
-    ``capacity`` is 0 if the queue is empty. If the clients of a semaphore gave different sizes, the last client's size
-    is used.
+    ``capacity`` is the total number of permits, or 0 if the queue is empty. If the clients of a semaphore specified
+    different capacities, it is that of the last client.
     """
 
     kind: str
@@ -152,7 +152,9 @@ class Snapshot:
 
 
 class Listed(NamedTuple):
-    """A lock, group or other queue, with approximate numbers of its holders and waiting clients."""
+    """One entry in a listing of locks, elections and groups, with the approximate numbers of clients that
+    hold it and that wait for it.
+    """
 
     turnstile: Turnstile
     admitted: int
@@ -175,12 +177,11 @@ def is_named(address: str, prefix: str) -> bool:
 
 
 class Fence(NamedTuple):
-    """A write permission for a cell (a stored value that only a lock's holder may write). A client gets one by
-    opening the cell with its lease.
+    """A permission to write a cell (a stored value that only a lock's holder may write). A client gets a fence when it
+    opens the cell for writing.
 
-    The engine accepts writes only with the newest fence, which is the one with the highest ``token`` (the lease's
-    fencing token). ``opening`` increases each time the client opens the cell with the same lease, and so orders
-    fences with the same token.
+    The server accepts writes only with the newest fence. Fences are ordered by ``token``, the fencing token of the
+    holder's lease, and then by ``opening``, which counts how often the client has opened the cell with that lease.
     """
 
     turnstile: str  # This identifies the lock whose lease permits the write, by its `Turnstile.address`.
@@ -201,12 +202,14 @@ class Change(NamedTuple):
 
 
 class CellReply(NamedTuple):
-    """The engine's reply to a request that opens a cell (a value that only a lease's holder may write) or writes to it.
+    """The server's reply to a request to open or write a cell, a stored value that only a lock's holder may write.
 
-    ``accepted`` is False if another client has opened the cell or written to it meanwhile. ``foreign`` is True if the
-    cell is protected by a different lock, whose address is in ``turnstile``. ``applied`` says for each requested
-    `Change` of an entry whether it was made. ``unsure`` is True if a write was refused although some of the engine's
-    servers may have stored it, so that clients may read it later.
+    ``accepted`` is False if another client has opened or written the cell in the meantime. ``foreign`` is True if a
+    different lock protects the cell; ``turnstile`` then names that lock. ``applied`` has a flag for each requested
+    `Change` to the cell's entries, which says whether it was made.
+
+    ``unsure`` is True if a write was refused, but some servers may have stored it anyway. Clients may then still
+    read the written value later.
     """
 
     accepted: bool

@@ -30,9 +30,9 @@ def make_file(path: Path) -> None:
         return
     draft = new_draft(path)
     give_to_owner(draft, path.parent)
-    # Closing a file releases any locks that SQLite holds on it in this process. So the file was created and closed
-    # under a temporary name, and only now gets its real name. Linking fails if another process has just created the
-    # file, or on a file system without hard links and permissions.
+    # The file was created and closed under a temporary name, because closing it under its real name could release locks
+    # that SQLite holds on it in this process. Now give it its real name. Errors are ignored: the link fails if another
+    # process has just created the file, or if the file system has no hard links or permissions.
     with contextlib.suppress(OSError):
         os.link(draft, os.path.realpath(path))
     os.unlink(draft)
@@ -51,7 +51,9 @@ def give_to_owner(created: int | str | Path, folder: Path) -> None:
 
 
 def replace_file(path: str | Path, text: str) -> None:
-    """Write a text to a file, which is replaced as a whole. A link at ``path`` is replaced, and not followed."""
+    """Atomically replace the file at ``path`` with one that contains ``text``. If ``path`` is a symbolic link, the link
+    itself is replaced, not its target.
+    """
     draft = new_draft(Path(path))
     try:
         draft.write_text(text, encoding="utf-8")

@@ -42,8 +42,8 @@ class Runtime(Protocol):
 
     @property
     def link(self) -> Any:
-        """The object that holds this client's connections to the engine: a blocking one for threads, or an
-        asynchronous one for asyncio.
+        """The object that manages this client's connections to the lock server. Its methods are blocking if the client
+        uses threads, and asynchronous if it uses asyncio.
         """
         ...
 
@@ -60,9 +60,10 @@ class Runtime(Protocol):
         ...
 
     def mutex(self) -> AbstractContextManager[object]:
-        """Return a lock that protects data from other threads of this process. Do no I/O while you hold it.
+        """Return a mutex for protecting data from other threads of this process. Do no I/O while you hold it.
 
-        In the runtime for threads it is reentrant, because a signal handler may run at any moment.
+        In the thread-based implementation the mutex is reentrant, because a signal handler may need it
+        while its own thread holds it.
         """
         ...
 

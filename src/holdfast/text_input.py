@@ -104,7 +104,11 @@ def _doubts(lines: list[bytes], any_bytes: bool) -> Iterator[tuple[bytes, str]]:
 
 
 def _split(text: bytes, before: int) -> list[bytes]:
-    """Return the lines of a text. ``before`` is the number of lines before this text, for error messages."""
+    """Split a chunk of input into lines, without line endings or byte-order marks. Raises `Misuse`
+    if it contains a NUL byte.
+
+    ``before`` is the number of lines in earlier chunks, so that the error can give the right line number.
+    """
     if b"\0" in text:
         line = before + text.count(b"\n", 0, text.index(b"\0")) + 1
         raise Misuse(

@@ -19,7 +19,10 @@ sleep."""
 
 
 def longest_sleep_s() -> float:
-    """Return how long this thread may sleep at a time, so that signal handlers run soon."""
+    """Return the maximum time in seconds that the calling thread should sleep in one go.
+
+    The limit is short for the main thread, because Python runs signal handlers there and a long sleep could delay them.
+    """
     return SIGNALS_S if threading.current_thread() is threading.main_thread() else threading.TIMEOUT_MAX
 
 
@@ -65,7 +68,7 @@ class ThreadQueue(Generic[T]):
                     raise
                 self._arrived.acquire(timeout=min(left_s, longest_sleep_s()))
             else:
-                if not self._items.empty():  # another thread may be waiting for the next item
+                if not self._items.empty():  # More items remain, so wake another thread that may be waiting in `get`.
                     with contextlib.suppress(RuntimeError):
                         self._arrived.release()
                 return item

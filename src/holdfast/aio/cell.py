@@ -74,7 +74,9 @@ class OpenCell(StaysInProcess):
 
     @property
     def value(self) -> bytes | None:
-        """The cell's value as this object last read or wrote it. None before the first write."""
+        """The value stored in this cell, as of this object's last read or write. It is None if no value has
+        been written to the cell yet.
+        """
         return self._opening.value
 
     @property
@@ -86,7 +88,9 @@ class OpenCell(StaysInProcess):
 
     @property
     def token(self) -> int:
-        """The fencing token of the lease that was used to open this stored value for writing."""
+        """The fencing token of the lease with which this stored value was opened. Every write
+        through this object carries it.
+        """
         return self._opening.fence.token
 
     async def put(self, value: bytes | None = None, changes: Sequence[Change] = ()) -> tuple[bool, ...]:
@@ -104,10 +108,10 @@ class OpenCell(StaysInProcess):
             return await cells.put(self._session, self._opening, value, changes)
 
     async def set(self, key: str, value: bytes, create: bool = False) -> bool:
-        """Write one entry, and return True.
+        """Store ``value`` under ``key`` in this cell's key-value entries, and return True.
 
-        With ``create=True`` an entry that exists is not replaced, and False is returned. Raises the same errors as
-        `put`.
+        With ``create=True``, an existing entry is left unchanged and False is returned.
+        Raises the same errors as `put`.
         """
         return (await self.put(changes=[cells.entry(key, value, create)]))[0]
 

@@ -34,11 +34,13 @@ if TYPE_CHECKING:
 
 
 class Client(AsyncClientBase):
-    """A client of one engine, for the tasks of asyncio or trio. Made by `holdfast.aio.connect`.
+    """An asyncio or trio client of one engine (the system that stores the locks, such as Redis).
+    `holdfast.aio.connect` returns one.
 
-    It makes locks, semaphores, cells, groups, elections and partitions. Making them sends nothing. The client connects
-    at its first use, so it may be made when a module is imported, and before a fork: a forked child holds none of its
-    parent's leases, and connects by itself. Each event loop or trio run gets its own connections.
+    Its methods create locks, semaphores, cells (values that only a lock's holder may write), groups, elections and
+    partitions. Creating these sends no request. The client connects on first use, so you can create it at import
+    time, or before a fork. A forked child holds none of its parent's leases, and opens its own connections. So does
+    each event loop or trio run.
 
     Close the client with `aclose`, or use it as ``async with aio.connect(url) as hf:``.
     """
@@ -92,7 +94,9 @@ class Client(AsyncClientBase):
         return Lock(self, lock_options.semaphore(self.capabilities, name, permits, weight, {**options}))
 
     def rate_limit(self, name: str, calls: int, per_s: float = 60.0) -> RateLimit:
-        """Return a limit of ``calls`` calls in any ``per_s`` seconds, for all processes that use this name together."""
+        """Return a rate limiter that allows at most ``calls`` calls in any period of ``per_s`` seconds. All processes
+        that use the same ``name`` share this limit.
+        """
         return RateLimit(self, rate_limit.rules(self.capabilities, name, calls, per_s))
 
     def cell(self, name: str) -> Cell:
@@ -115,10 +119,12 @@ class Client(AsyncClientBase):
         return Election(self, elections.rules(self.capabilities, name, ttl_s, on_unsure))
 
     def partitions(self, name: str, count: int, ttl_s: float | None = None) -> Partitions:
-        """Return ``count`` partitions, numbered from 0, which are divided among the live members.
+        """Return a set of ``count`` partitions: numbered shares of some work, which are divided among the live
+        processes that join the set ``name``.
 
-        All members have to give the same ``count``. The partitions of a member that died go to others after at most
-        ``ttl_s`` seconds: 15 by default, or the session timeout of an engine with sessions.
+        The partitions are numbered from 0, and all processes must pass the same ``count``. If a process dies,
+        its partitions go to others after at most ``ttl_s`` seconds. The default is 15, or the session timeout
+        if the server has sessions.
         """
         ttl_s = lock_options.ttl_of(self.capabilities, ttl_s)
         return Partitions(self, membership.member_turnstile(self.capabilities, name, count, ttl_s), ttl_s)

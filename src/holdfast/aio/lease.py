@@ -60,9 +60,9 @@ class Lease(AsyncLeaseBase):
             error.add_note(str(lost))
 
     async def _raise_loss(self, error: BaseException | None) -> NoReturn:  # asyncio only
-        """Release the lost lease, and raise `LeaseLost`.
+        """Release this lease after it was lost, and raise `LeaseLost`.
 
-        ``error`` is the exception by which the task was cancelled.
+        ``error`` is the exception that cancelled the task holding the lease. It becomes the cause of the `LeaseLost`.
         """
         try:
             await self.release()

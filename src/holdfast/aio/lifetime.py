@@ -126,7 +126,8 @@ def _running_loop() -> Any:
 _clients: weakref.WeakSet[AsyncClientBase] = weakref.WeakSet()
 # Sessions are tracked separately from their clients, because a session can outlive a client that was never closed.
 _sessions: weakref.WeakSet[Session] = weakref.WeakSet()
-# A forked child keeps its parent's sessions here, because deleting them would close the parent's sockets.
+# After a fork, the child keeps the sessions that it inherited in this list. If they were garbage-collected, they would
+# close the parent's sockets.
 _inherited: list[Session] = []
 
 

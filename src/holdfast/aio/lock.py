@@ -56,7 +56,8 @@ class Lock:
     async def _acquire(self, session: Session, timeout_s: float | None, block: Lock | None = None) -> Lease:
         """Wait for the lock, and return its lease.
 
-        ``block`` is this lock if an ``async with`` block acquires it, else None.
+        When called on entering an ``async with`` statement, ``block`` is the lock object used in that
+        statement. Otherwise it is None.
         """
         spec = self._spec
         lease: Lease | None = session.held_leases.top(spec.key) if spec.reentrant else None

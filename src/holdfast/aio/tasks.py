@@ -24,10 +24,9 @@ class BlockCanceller(Protocol):
     def fire(self) -> None: ...
 
     def disarm(self, error: BaseException | None) -> bool:
-        """Prevent `fire` from cancelling the task from now on. Return whether ``error`` is a
-        cancellation that `fire` caused.
+        """Stop guarding a block of code, so that a later call of `fire` no longer cancels the task that runs it.
 
-        ``error`` is the exception with which the guarded block of code ended, or None.
+        ``error`` is the exception that ended the block, or None. Return True if it is a cancellation caused by `fire`.
         """
         ...
 
@@ -65,8 +64,8 @@ def check_function(function: F) -> F:
     """Return ``function``. Raises `Misuse` unless it is an async function, or a decorator's wrapper of one."""
     inner = inspect.unwrap(function, stop=inspect.iscoroutinefunction)
     is_async = inspect.iscoroutinefunction(inner) or inspect.iscoroutinefunction(type(inner).__call__)
-    # Make an exception for Django's `method_decorator`, which first applies the decorator to a non-async dummy
-    # function that is never called.
+    # Do not reject a non-async function that comes from Django's `method_decorator`. Django first applies each
+    # decorator to such a dummy function, which is never called.
     if not is_async and getattr(function, "__module__", "") != "django.utils.decorators":
         raise Misuse(
             f"{function!r} is not an async function: decorate it with a blocking lock from holdfast.connect() instead"

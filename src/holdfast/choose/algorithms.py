@@ -20,9 +20,10 @@ def table_size(nodes: int) -> int:
 
 
 def capacity(nodes: int) -> int:
-    """Return a good ``capacity`` for AnchorHash with this many nodes.
+    """Return a good ``capacity`` (the maximum number of nodes) for the AnchorHash algorithm, given the
+    current number of ``nodes``.
 
-    It is twice their number, so that more nodes can be added.
+    The result is twice that number, which leaves room to add nodes.
     """
     return 2 * nodes
 
@@ -53,9 +54,11 @@ class Algorithm:
 
     @property
     def to_agree_on(self) -> int:
-        """How much configuration programs must share for this algorithm to map a key to the same node in all of them.
+        """A score for how much configuration all clients must share in order to map a key to the
+        same node with this algorithm.
 
-        0 means only the names of the nodes, 1 also their order, and 2 also the option ``capacity``.
+        It is 0 if they need only the same node names, 1 if the nodes must also be in the same order, and 2 if the
+        option ``capacity`` must match as well.
         """
         return 2 if self.capacity else int(ALGORITHMS[self.algorithm].ordered)
 

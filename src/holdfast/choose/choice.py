@@ -55,8 +55,10 @@ class Criterion(Generic[C]):
         return -figure if self.more else figure
 
     def keeps(self, candidate: C, best: C) -> bool:
-        """Return whether ``candidate`` scores as well as the top-ranked candidate ``best`` on this criterion, within a
-        tolerance. If so, it stays in the running for first place.
+        """Return whether ``candidate`` is as good as the best candidate, ``best``, on this
+        criterion, within its tolerance.
+
+        When candidates are ranked, those that a criterion keeps come before those that it does not.
         """
         figure, best_figure = self.figure(candidate), self.figure(best)
         if figure is None or best_figure is None:

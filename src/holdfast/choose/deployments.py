@@ -26,7 +26,7 @@ FAULTS = {
 
 
 class FaultOutcome(NamedTuple):
-    """What happens to locks after a fault.
+    """A description of what a fault, such as a power failure, does to the locks in one kind of server setup.
 
     ``kind`` is `KEPT` (nothing is lost), `FORGETS` (the latest changes may be lost) or `STOPS` (a person has to repair
     the servers before any lock works).
@@ -88,17 +88,19 @@ class Deployment:
         return max(next(fits, self.shortest_ttl_s), self.shortest_ttl_s)
 
     def needs_death_detection(self, takeover_s: float) -> bool:
-        """Return whether waiting for a dead holder's lease to expire takes over ``takeover_s`` seconds,
-        even with the shortest TTL.
+        """Return whether this lock service has to detect a lock holder's death in order to free its lock
+        within ``takeover_s`` seconds.
 
-        In that case, a timely takeover depends on the lock service itself detecting that the holder has died. The
-        result is always False for a service that cannot detect this.
+        That is the case if even the shortest possible lease would take longer than that to expire. The result is always
+        False for a service that cannot detect dead holders.
         """
         return self.death_noticed_s is not None and takeover_s < self.claim_lasts_s(self.shortest_ttl_s)
 
     def kind_after(self, fault: str) -> str:
-        """Return how ``fault`` affects the locks of this deployment: they stay intact (`KEPT`), their latest changes
-        may be lost (`FORGETS`), or none can be acquired until someone repairs the service (`STOPS`).
+        """Return what happens to the locks in this deployment after ``fault``, such as a server crash.
+
+        The result is `KEPT` if the locks stay intact, `FORGETS` if their latest changes may be lost, and `STOPS` if no
+        lock can be acquired until someone repairs the service.
         """
         return self.faults[fault].kind
 

@@ -137,7 +137,9 @@ class LockAnswers:
 
     @property
     def must_be_right(self) -> bool:
-        """Whether it would do real harm if two programs held the lock at the same time."""
+        """Whether the user needs strict mutual exclusion, because two simultaneous holders of
+        the lock would do real harm.
+        """
         return self.double != "waste"
 
     @property

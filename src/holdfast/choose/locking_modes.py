@@ -34,9 +34,10 @@ class LockingMode(Enum):
 
 
 class ModeOnDeployment(NamedTuple):
-    """A locking mode, such as queued or sticky, together with its measured speed on one lock service.
+    """The benchmark results for one locking mode on one lock service.
 
-    Values that were not measured are None.
+    A locking mode is a way of acquiring the same lock repeatedly, such as queueing each time or keeping the lock
+    between uses. Values that were not measured are None.
     """
 
     mode: LockingMode
@@ -56,11 +57,13 @@ def may_be_sticky(answers: LockAnswers) -> bool:
 def choose_mode(
     answers: LockAnswers, pair_s: float | None, turns_per_s: float | None, figures: LockFigures | None
 ) -> RankedChoice[ModeOnDeployment]:
-    """Rank the locking modes (queueing each time, sticky, or batched) by the user's answers to `holdfast choose lock`.
+    """Rank the ways to acquire a lock repeatedly, given the user's ``answers`` to `holdfast choose lock`.
 
-    ``pair_s`` is the time to acquire and release a free lock. ``turns_per_s`` is how many processes per
-    second can hold it one after another. Both include network latency. ``figures`` are the benchmark results,
-    or None if there are none.
+    A process can queue for the lock each time, keep it between uses until another process wants it ("sticky"), or keep
+    it a little longer still ("batched").
+
+    ``pair_s`` is the time to acquire and release a free lock, and ``turns_per_s`` is how often per second the lock can
+    change hands. Both include network latency. ``figures`` are the benchmark results, or None.
     """
     hold_s = answers.hold_ms / 1e3
     if figures is None:

@@ -134,7 +134,9 @@ MANY = 1000
 
 
 def criteria(answers: LockAnswers) -> list[Criterion[LockCandidate]]:
-    """Return the criteria that rank the suitable lock services, the most important one first."""
+    """Return the criteria for ranking lock services, such as speed and ease of setup, most important first. Their order
+    depends on the user's ``answers`` to `holdfast choose lock`.
+    """
     setup_steps = Criterion[LockCandidate]("to set up", lambda one: one.setup_steps, describe_setup)
     turns = Criterion[LockCandidate](
         f"holders per second, {answers.hold_ms:g} ms each", lambda one: one.turns_per_s, number, True, SAME

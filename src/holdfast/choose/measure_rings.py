@@ -65,10 +65,12 @@ def measure(
     places_as: str = "",
     say: Callable[[str], object] = lambda what: None,
 ) -> dict[str, RingFigures]:
-    """Measure the speed, memory use and balance of consistent-hashing algorithms with these nodes and keys.
+    """Benchmark consistent-hashing algorithms by distributing ``keys`` over ``nodes``, and return the speed, memory use
+    and balance of each algorithm.
 
-    ``places_as`` may name another program, such as "twemproxy": then only algorithms that assign keys as it does are
-    measured. Algorithms that do not support the nodes' weights are left out. The default ``keys`` are whole numbers.
+    If no keys are given, integers are used. To measure only the algorithms that are compatible with another
+    program, pass its name as ``places_as``, for example "twemproxy". Algorithms that do not support the
+    nodes' weights are skipped.
     """
     found: dict[str, RingFigures] = {}
     for one in CANDIDATES:
@@ -132,10 +134,10 @@ def _busiest(shares: Balance) -> float:
 
 
 def _changes(placement: Placement, keys: Sequence[Key]) -> tuple[float, float, float]:
-    """Measure the cost of removing a node from a consistent-hashing placement.
+    """Measure the cost of removing a node from ``placement``, a consistent-hashing scheme, using the sample ``keys``.
 
-    Return the median time of a removal in milliseconds, the ratio of keys that moved to keys that had to move, and the
-    fraction of the moved keys that moved unnecessarily.
+    Return three numbers: the median time of a removal in milliseconds; the number of keys that moved, divided by the
+    number that had to move; and the fraction of the moved keys that moved unnecessarily.
     """
     if len(placement) < 2:
         return 0.0, 1.0, 0.0

@@ -124,7 +124,7 @@ class RingCandidate(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class RingAdvice:
-    """What the command `holdfast choose ring` recommends to a user."""
+    """The result of the command `holdfast choose ring`, which recommends a consistent-hashing algorithm."""
 
     answers: RingAnswers
     choice: RankedChoice[RingCandidate]
@@ -162,7 +162,9 @@ def _lookup_ns(figures: RingFigures, answers: RingAnswers) -> float:
 
 
 def rules(answers: RingAnswers) -> list[Rule[RingCandidate]]:
-    """Return the requirements for a consistent-hashing algorithm that follow from the user's answers."""
+    """Turn the user's answers to `holdfast choose ring` into rules that exclude unsuitable
+    consistent-hashing algorithms.
+    """
 
     def compatible(one: RingCandidate) -> str | None:
         if answers.agree in OTHERS and one.algorithm.places_as != answers.agree:

@@ -12,7 +12,9 @@ Number = float | list[float] | None
 
 
 class FigureSource(NamedTuple):
-    """Where measurements come from: the command, the machine, and the page that documents them."""
+    """The origin of a set of benchmark results: the command that produced them, the machine that it ran on, and the
+    documentation page that shows them.
+    """
 
     made_by: str
     machine: str
@@ -39,7 +41,9 @@ class MeasuredTable(NamedTuple):
         return values[0] if values else None
 
     def numbers(self, row: str, column: str) -> list[float]:
-        """Return all numbers in a cell of the table, such as a median and its range."""
+        """Return the numbers at ``row`` and ``column`` of this table of benchmark results. One position may hold
+        several, such as a median and its range, or none.
+        """
         found = self.rows.get(row)
         value = found[self.columns.index(column)] if found and column in self.columns else None
         return value if isinstance(value, list) else [] if value is None else [value]

@@ -108,11 +108,11 @@ def lock(given: Mapping[str, Any], measure: bool, engine: SecretUrl | None, as_j
 def _measured_locks(
     engine: SecretUrl | None, measured: MeasuredLocks, answers: LockAnswers
 ) -> tuple[MeasuredLocks, LockAnswers]:
-    """Benchmark locks on the user's engine for `holdfast choose lock`, and return updated copies of
-    ``measured`` and ``answers``.
+    """Benchmark locks on ``engine`` (a lock backend) for the command `holdfast choose lock`.
 
-    ``measured`` gains the new figures. ``answers`` (the user's replies to the command's questions) gains this engine in
-    its set of engines that the user already runs.
+    Return updated copies of ``measured`` and ``answers``. The copy of ``measured`` includes the new results.
+    ``answers`` are the user's replies to the command's questions, and their copy counts this engine among those
+    that the user already runs.
     """
     from ..choose.measure_locks import measure
 
@@ -126,9 +126,10 @@ def _measured_locks(
 
 
 def deployments_of(url: str) -> tuple[str, ...]:
-    """Return the kinds of deployment that may run at a URL, the most likely first.
+    """Return the names of the server setups that ``url`` may refer to, the most likely first.
 
-    For example, a Redis may sync every write to its disk or not, and the URL does not say which.
+    There can be several, because a URL does not tell everything. For example, a Redis server may or may
+    not sync every write to disk.
     """
     scheme = url.partition(":")[0]
     kind, _, deployment = scheme.partition("+")

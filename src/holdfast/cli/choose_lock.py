@@ -56,8 +56,10 @@ def show_notes(notes: Iterable[str]) -> None:
 
 
 def code(best: Deployment, mode: LockingMode, advice: LockAdvice) -> str:
-    """Return a Python snippet, to show to the user, that connects to the recommended deployment ``best`` and creates
-    the recommended kind of lock.
+    """Return example Python code for the recommendation that `holdfast choose lock` shows to the user.
+
+    The code connects to ``best``, the recommended server setup, and creates a lock. ``advice`` gives the kind of lock
+    and its lease length, and ``mode`` says whether the process keeps the lock between uses.
     """
     url = best.url
     if best.servers and best.needs_death_detection(advice.answers.takeover_s):
@@ -153,7 +155,7 @@ def show_sources(advice: LockAdvice) -> None:
 
 
 def print_json(advice: LockAdvice) -> None:
-    """Print a recommendation as JSON."""
+    """Print as JSON which lock server and which kind of lock `holdfast choose lock` recommends."""
 
     def about(one: LockCandidate) -> dict[str, Any]:
         return {

@@ -56,7 +56,7 @@ def side_by_side(advice: RingAdvice) -> Any:
 
 
 def print_json(advice: RingAdvice) -> None:
-    """Print a recommendation as JSON."""
+    """Print ``advice``, the recommendation of a consistent-hashing algorithm, as JSON."""
 
     def about(one: RingCandidate) -> dict[str, Any]:
         return {

@@ -49,8 +49,8 @@ class _Bash(BashComplete):
 
 
 class _WholeWord(ShellComplete):
-    """A completer for shells that replace the whole word ``--option=value`` with a
-    completion, and not only the value.
+    """A tab completer that returns ``--option=value`` instead of just ``value``. Some shells need this, because they
+    replace the whole word with the completion.
     """
 
     def get_completions(self, args: list[str], incomplete: str) -> list[CompletionItem]:

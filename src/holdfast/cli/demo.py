@@ -74,7 +74,9 @@ def print_event(seconds: float, recorded: int, what: str) -> None:
 
 
 def print_nothing(seconds: float, recorded: int, what: str) -> None:
-    """Ignore an event of the demo, because the JSON report lists all events."""
+    """Do nothing. With JSON output, this replaces the callback that prints each event of the demo, because the
+    final report lists all events.
+    """
 
 
 def print_report(report: demo.DemoReport) -> None:

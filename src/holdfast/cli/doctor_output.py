@@ -98,8 +98,8 @@ def trips(facts: EngineFacts) -> list[float]:
 
 
 def pairs(facts: EngineFacts) -> list[float]:
-    """Return estimates of how many seconds it takes to acquire and then release a lock, for all the servers that
-    ``holdfast doctor`` has checked.
+    """Return the timings, in seconds, that ``holdfast doctor`` took to estimate the cost of one acquire-and-release
+    pair. The timings of all servers are combined in one list.
     """
     return [took_s for node in facts.nodes for took_s in node.pairs_s]
 

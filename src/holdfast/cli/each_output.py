@@ -110,7 +110,8 @@ def print_records(records: Iterator[dict[str, Any]], order: JobInput | None = No
 
 
 def print_in_order(records: Iterator[dict[str, Any]], items: JobInput) -> None:
-    """Print the stored records of a job's items in the order in which the items appear in the input ``items``.
+    """Print the stored result of each item of a batch job, in input order. ``records`` has the results, and
+    ``items`` is the job's input.
 
     Raises `Misuse` if the input is empty.
     """

@@ -53,7 +53,8 @@ def engine_options(
         from ..sync import Client
 
         url = target_or_default(engine)
-        # Requiring the scope "machine" rejects in-memory engines, whose locks would not keep any other process out.
+        # The argument "machine" requires locks that work at least across all processes of this machine. This rejects
+        # in-memory engines, whose locks work only within one process.
         found: Any = resolve(url, namespace, "machine")
         if not options.get("quiet"):
             name_engine(url, found.capabilities.scope)
@@ -99,11 +100,12 @@ def lacks_file(engine: Any) -> bool:
 
 
 def name_engine(url: str, scope: str) -> None:
-    """Print the engine's URL on stderr, followed by its ``scope``, which says whether its
-    locks work across machines.
+    """Tell the user on stderr which backend stores the locks. Print its ``url``, and its ``scope``, which says whether
+    the locks work across machines.
     """
     if url == "sqlite://":
         from ..engines.sqlite.engine import default_scope, default_url
 
-        url, scope = default_url(), default_scope()  # the file depends on the user's environment
+        # The path of the default SQLite file depends on the user's environment, so look it up.
+        url, scope = default_url(), default_scope()
     say(f"{SecretUrl(url)} ({scope})")

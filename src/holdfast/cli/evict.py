@@ -50,8 +50,8 @@ KINDS = ("lock", "shared", "rwlock", "semaphore", "election", "group", "partitio
 def command(client: Client, name: str, kind: str, token: int | None, include_waiting: bool) -> None:
     chosen = find_claims(client, kind, name, token=token, include_waiting=include_waiting)
     if kind == "lock" and client.capabilities.weighted and not (token and chosen):
-        # Processes started with `holdfast run --shared` or `-n` hold shared:NAME. While they run, the holder of
-        # lock:NAME is merely waiting for them, so they are the ones to evict.
+        # With `holdfast run --shared` or `-n`, processes hold a second lock, shared:NAME. Evict those processes if
+        # there are any, because the holder of the exclusive lock is then only waiting for them.
         sharing = find_claims(client, "shared", name, token=token, include_waiting=include_waiting)
         chosen = sharing + chosen if include_waiting else sharing or chosen
     if not chosen:
@@ -66,8 +66,8 @@ def command(client: Client, name: str, kind: str, token: int | None, include_wai
 
 
 def hint(name: str) -> str:
-    """Return advice to use ``--kind`` if ``name`` starts with a kind, as ``election:nightly`` does; otherwise return
-    ''. The advice is appended to an error message.
+    """Return a hint for an error message, telling the user to pass the kind of lock with ``--kind`` and not as a prefix
+    of ``name``, as in ``election:nightly``. Return '' if ``name`` has no such prefix.
     """
     kind, colon, rest = name.partition(":")
     return f"; for {name}, write: holdfast evict {rest} --kind {kind}" if colon and kind in KINDS else ""

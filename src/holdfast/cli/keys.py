@@ -53,7 +53,9 @@ def placement_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def check_separators(names: Iterable[str]) -> None:
-    """Raise `Misuse` if a name has a tab or newline, which separate the fields in the output."""
+    """Raise `Misuse` if any of ``names`` contains a tab or a newline, which would break the
+    command's tab-separated output.
+    """
     for name in names:
         if "\t" in name or "\n" in name:
             raise Misuse(
@@ -62,7 +64,9 @@ def check_separators(names: Iterable[str]) -> None:
 
 
 def for_output(texts: Iterable[bytes]) -> list[bytes]:
-    """Return keys or names of nodes as they are printed. On a terminal, their control characters are replaced."""
+    """Prepare keys or server names for printing. If stdout is a terminal, replace their control characters and hide
+    passwords in URLs. Otherwise return them unchanged.
+    """
     if is_terminal(sys.stdout):
         return [printable(text.decode(errors="replace")).encode() for text in texts]
     return list(texts)

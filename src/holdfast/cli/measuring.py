@@ -19,10 +19,11 @@ from .output import say
 
 @contextlib.contextmanager
 def engine_to_measure(url: str | None) -> Generator[tuple[str, str]]:
-    """Yield the URL and the name of the engine to measure. Without a URL, make an SQLite file in a temporary folder.
+    """Prepare the lock backend (engine) for a benchmark, and yield its URL and its name. If ``url`` is None, use an
+    SQLite file in a temporary folder.
 
-    This calls the engine once, so that a wrong URL is reported before any process is started. In the ``with`` block,
-    SIGTERM and SIGHUP end the processes that measure, as Ctrl-C does.
+    The engine is pinged first, so that a wrong URL is reported before any benchmark process starts. Inside the ``with``
+    block, SIGTERM and SIGHUP stop the benchmark processes, as Ctrl-C does.
     """
 
     def end(signum: int, frame: object) -> None:

@@ -36,7 +36,7 @@ TEXT_WIDTH = 110
 
 
 def exit_code(error: HoldfastError) -> int:
-    """Return the exit code of the command for an error."""
+    """Return the exit code with which the ``holdfast`` command should end after ``error``."""
     if isinstance(error, AcquireTimeout):
         return NOT_ACQUIRED
     if isinstance(error, LeaseLost):
@@ -54,7 +54,7 @@ def say(line: str) -> None:
 
 
 def show_table(table: Any) -> None:
-    """Print a table of the library rich to stdout, in a form that fits the terminal."""
+    """Print a `rich.table.Table` to stdout, adapted to the width of the terminal."""
     from .tables import fitted
 
     console = console_for_results()
@@ -67,7 +67,7 @@ def show_text(text: str, *, hanging: int = 2) -> None:
     On a terminal, long lines are wrapped between words, and continuation lines are indented by
     ``hanging`` extra columns.
     """
-    import shutil  # imported here, so that other verbs start faster
+    import shutil  # Import these modules only when needed, so that subcommands that do not use them start faster.
     import textwrap
 
     width = min(TEXT_WIDTH, shutil.get_terminal_size().columns) if is_terminal(sys.stdout) else 0

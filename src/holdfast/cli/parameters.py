@@ -20,7 +20,7 @@ else:
     class ParamType(click.ParamType):
         """The base class for types of command line options.
 
-        ``ParamType[float]`` also works here with click before 8.4, whose own class accepts no brackets.
+        It can be subscripted, as in ``ParamType[float]``, which click's own class supports only from version 8.4.
         """
 
         def __class_getitem__(cls, value: Any) -> type[ParamType]:
@@ -31,7 +31,9 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class UrlType(ParamType[SecretUrl]):
-    """The type of an option that takes a URL, or a file or environment variable with the URL."""
+    """A click parameter type for a URL. The user can give the URL itself, or read it from a file (``file:PATH``) or an
+    environment variable (``env:NAME``).
+    """
 
     name = "url"
 
@@ -144,7 +146,7 @@ def _with_units(text: str) -> float:
 
 
 def as_duration(seconds: float) -> str:
-    """Return seconds as users write them in an option, such as ``500ms`` or ``1h``."""
+    """Format a number of seconds the way it is written in a command-line option, such as ``500ms`` or ``1h``."""
     for unit in ("d", "h", "m", "s"):
         if seconds >= UNITS[unit] and seconds % UNITS[unit] == 0:
             return f"{seconds / UNITS[unit]:g}{unit}"

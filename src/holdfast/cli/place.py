@@ -187,7 +187,10 @@ def write_json(keys: list[bytes], found: Columns) -> None:
 
 
 def print_summary_json(placement: Placement, shares: Balance, keys: int, counts: Counter[str]) -> None:
-    """Print which share of the keys each node has, as one JSON document. ``keys`` is the number of keys from stdin."""
+    """Print a JSON document that shows which fraction of the keys each node (server) gets.
+
+    ``keys`` is the number of keys that were read from stdin, and ``counts`` says how many of them belong to each node.
+    """
     nodes: list[dict[str, Any]] = [
         {
             "name": name,

@@ -121,7 +121,7 @@ def command(
 
 
 def all_keys() -> Iterator[bytes] | None:
-    """Return an iterator over the keys from stdin, or None if there are no keys."""
+    """Return an iterator over the keys that the user supplies on stdin, or None if stdin has no keys."""
     chunks = stdin_keys()
     first = next(chunks, None)
     return None if first is None else chain.from_iterable(chain([first], chunks))

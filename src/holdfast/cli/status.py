@@ -119,7 +119,9 @@ def print_overview(view: Overview, pages: Iterable[Sequence[Snapshot]], rows: in
 
 
 def print_failovers(view: Overview, prefix: str) -> None:
-    """Print the recorded changes of leaders and owners, each with the time of every step."""
+    """Print the recorded failovers, in which an election got a new leader or partitions got new owners. Each is printed
+    with its steps and their times.
+    """
     from .status_output import story
 
     if not view.failovers:

@@ -249,7 +249,8 @@ def state_of(one: PartitionsStatus) -> str:
 
 
 def _unsettled(one: PartitionsStatus) -> Iterator[str]:
-    """Yield a status line for each set of partitions that were declined, are changing owner, or have no owner.
+    """Yield status lines about the partitions in ``one`` that a process has declined, that are changing
+    owner, or that have no owner.
 
     An example is ``2 partitions without an owner``.
     """
@@ -278,7 +279,9 @@ def _places(places: Sequence[PartitionStatus]) -> Table:
 
 
 def _load(load: float | None) -> str:
-    """Return a reported load as text, such as ``12.5`` or ``4,800``. The text is empty if there is no report."""
+    """Format a workload figure that a process has reported, such as ``12.5`` or ``4,800``. Return an empty
+    string if ``load`` is None.
+    """
     if load is None:
         return ""
     return f"{load:.3g}" if load < 100 else f"{load:,.0f}"

@@ -115,7 +115,9 @@ def plan(client: Client, name: str, wanted: dict[str, Any] | None, as_json: bool
 )
 @engine_options
 def apply(client: Client, name: str, wanted: dict[str, Any] | None, effort: float) -> None:
-    """Change the nodes of a store while it is in use. Without options, continue a change that was interrupted."""
+    """Change the nodes (servers) of a store while it is in use. If no change is specified,
+    resume one that was interrupted.
+    """
     admin = StoreAdmin(client, name)
     planned = admin.plan(**wanted) if wanted else None
     if planned is None and not admin.map.moving:

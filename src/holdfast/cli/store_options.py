@@ -29,7 +29,8 @@ class NodeType(ParamType[tuple[str, Server]]):
         pairs = [option.partition("=") for option in options]
         settings = {setting: given for setting, _, given in pairs}
         if not settings.keys() <= {"weight", "zone"}:
-            # The unknown settings may be a part of the password, so no message shows them.
+            # An unknown setting may really be the rest of a password that contains a comma, so the error
+            # message must not quote it.
             self.fail("after its URL, a node can have ,weight=W and ,zone=Z; in a password write , as %2C", param, ctx)
         try:
             weight = float(settings.get("weight", 1))
@@ -89,7 +90,7 @@ class NodeUrlType(ParamType[tuple[str, str]]):
 
 
 class WeightType(ParamType[tuple[str, float]]):
-    """The type of an option that gives a node a new weight: NODE=WEIGHT."""
+    """A click parameter type for ``NODE=WEIGHT``, which sets the weight of a server and so its share of the data."""
 
     name = "weight"
 
@@ -162,10 +163,11 @@ STATIC_NODE_HELP = (
 
 
 def store_options(command: Callable[..., Any], texts: tuple[str, str, str, str] = NODE_HELP) -> Callable[..., Any]:
-    """Add the options ``--node``, ``--nodes``, ``--replicas``, ``--write`` and ``--read`` to a click command.
+    """Add the options that describe a replicated store to a click command: its nodes (``--node``, ``--nodes``), its
+    number of replicas (``--replicas``) and its quorum sizes (``--write``, ``--read``).
 
     ``texts`` holds the help texts of ``--node``, ``--replicas``, ``--write`` and ``--read``, in this order. The command
-    receives the nodes from both ``--node`` and ``--nodes`` in its argument ``nodes``.
+    receives all nodes in one argument, ``nodes``.
     """
     node, replicas, write, read = texts
 

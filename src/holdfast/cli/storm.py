@@ -67,7 +67,9 @@ DEFAULT_ENGINES = ("sqlite", "redis")
 
 
 def _listed(known: dict[str, str]) -> str:
-    """Return names with their descriptions as indented lines, for the help text."""
+    """Format ``known``, a mapping from names to descriptions, as an indented two-column
+    list for the ``--help`` text.
+    """
     return "".join(f"  {name:17} {text}\n" for name, text in known.items())
 
 

@@ -9,7 +9,9 @@ from typing import Any, TextIO
 
 
 def prepare_streams() -> None:
-    """Make the standard streams usable. Output to a closed one is discarded."""
+    """Set up stdin, stdout and stderr so that the command works even if one of them was closed. Output to a
+    closed stream is discarded.
+    """
     # Point any closed standard stream at /dev/null. Otherwise the next file opened could get its descriptor number, and
     # output meant for that stream would end up in the file.
     for fd in range(3):

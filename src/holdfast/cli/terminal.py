@@ -34,7 +34,9 @@ class TerminalControl:
 
     @contextlib.contextmanager
     def active(self) -> Generator[None]:
-        """Read keys and handle signals in this ``with`` block. The terminal is restored at the end."""
+        """Return a context manager that handles key presses and signals for a full-screen terminal view. The terminal's
+        settings are restored on exit.
+        """
         if os.name != "posix":
             yield
             return

@@ -27,11 +27,11 @@ AFTER_CMD = {
 
 
 class Verb(click.Command):
-    """A subcommand of ``holdfast``, such as ``holdfast run``, with stricter checks of its arguments than click's.
+    """A subcommand of ``holdfast``, such as ``holdfast run``, that checks its arguments more strictly than click does.
 
-    A single-valued option is refused if it is given several times with different values. If the user's command
-    (CMD) has options but no ``--`` before it, these options are either refused, or read as options of the
-    subcommand with a message that says so.
+    It rejects conflicting values for an option that takes one value. It also checks for options that follow the user's
+    command (CMD) when there is no ``--`` before CMD, since they could be meant for either program. It accepts a few of
+    these as its own and prints a notice; any other is an error.
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -102,11 +102,10 @@ class Verb(click.Command):
         return rest
 
     def _check_cmd(self, ctx: click.Context, words: Sequence[str]) -> None:
-        """Check for ambiguous options in ``words``, the command that the user wants holdfast to run, when
-        no ``--`` comes before it.
+        """Check whether options that follow the user's command could be meant either for that command or for holdfast.
 
-        Print a notice if holdfast takes some of these options as its own. Raise `click.UsageError` if
-        there are any other options.
+        ``words`` is the command to run, with its arguments, and was not preceded by ``--``. A few of holdfast's own
+        options are accepted there, with a printed notice. Any other option raises `click.UsageError`.
         """
         cmd, path = words[0], ctx.command_path
         known = {"--help", *AFTER_CMD.get(self.name or "", "").split()}

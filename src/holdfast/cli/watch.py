@@ -86,8 +86,9 @@ def show(follower: StatusFollower) -> None:
                 while control.exit_code is None and not control.is_suspended:
                     if control.is_resized:
                         control.is_resized = False
-                        # After a terminal resize, only redraw the screen. A change notification may have been consumed
-                        # together with the resize, so post one to have the status read in the next iteration.
+                        # After a terminal resize, redraw the screen without reading the status. Waking up for
+                        # the resize may have swallowed a change notification, so post a new one. The next
+                        # iteration then reads the status.
                         follower.mailbox.post(Signal(CHANGED))
                     else:
                         events.extend(drive(follower.look()))
@@ -99,7 +100,9 @@ def show(follower: StatusFollower) -> None:
 
 
 def screen(follower: StatusFollower, events: list[StatusEvent], width: int, height: int) -> Any:
-    """Return the text for the whole terminal: the time, the status as tables, and the last events."""
+    """Build the full-screen display of ``holdfast watch``: the current time, tables with the status of the locks, and
+    the most recent ``events``.
+    """
     from rich.console import Group
     from rich.layout import Layout
     from rich.text import Text

@@ -117,8 +117,8 @@ class Console:
         return StreamingResponse(updates, media_type="text/event-stream")
 
     async def view(self, request: Request) -> Response:
-        """Handle the request in which a browser page reports which locks it shows. The status of these locks
-        is then read every second.
+        """Handle an HTTP request that lists the locks currently visible in a user's browser. The web console then
+        refreshes the status of those locks every second.
         """
         self._check(request, self._settings.closed)
         body = await _read_body(request, page=str, addresses=list)
@@ -128,9 +128,10 @@ class Console:
     # The following HTTP handlers change the state of locks, elections or stores.
 
     async def evict(self, request: Request) -> Response:
-        """Take a lock away from one client, or remove that client from its queue.
+        """Handle an HTTP request to take a lock away from a client, or to remove a waiting
+        client from the lock's queue.
 
-        The request names the client by its token.
+        The request body identifies the client by its fencing token.
         """
         self._check_change(request)
         body = await _read_body(request, kind=str, name=str, token=int)
@@ -156,12 +157,13 @@ class Console:
         return JSONResponse({"owner": leader.owner})
 
     async def drain(self, request: Request) -> Response:
-        """Handle an HTTP request to move all data off one node of a store. The browser sends two requests: a
-        preview and a confirmation.
+        """Handle an HTTP request to move all data off one node of a store.
 
-        The preview has ``epoch`` 0, and changes nothing. The response says what would move, and gives the current
-        version of the store's node list as ``epoch``. The confirmation sends that version back. It starts the move,
-        unless the list has changed in the meantime.
+        The browser first asks for a preview, by sending ``epoch`` 0. This changes nothing. The response says what would
+        move, and its ``epoch`` is the current version of the store's node list.
+
+        The browser then confirms by sending that ``epoch`` back. This starts the move, unless the node list
+        has changed in the meantime.
         """
         self._check_change(request)
         body = await _read_body(request, store=str, node=str, epoch=int)

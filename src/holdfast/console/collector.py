@@ -140,7 +140,8 @@ class StatusCollector:
         self._fleet_at = began + max(EVERY_S, rest_s)
         self._signalled_at = began + max(SIGNALLED_S, rest_s)
         if any(event.kind == "back" for event in events):
-            # After an outage, everything may have changed.
+            # The engine is reachable again after an outage. Any lock may have changed meanwhile, so
+            # start over and read them all.
             self._to_read.clear()
             self._complete, self._list_at = False, 0.0
         out_since = self.follower.out_since
@@ -153,9 +154,9 @@ class StatusCollector:
     async def _gather(self, lengths: LeaseLengths, patience_s: float) -> Overview:
         """Read and return the status of all elections, groups and partitions for the web console.
 
-        After the first call, only partitions that are changing owner are read again. The others keep their
-        last known status. ``lengths`` is an object that estimates the TTL of each lease, and ``patience_s``
-        is the timeout for requests.
+        The first call reads every partition. Later calls reread only those that are changing owner, and reuse the
+        last known status of the others. ``lengths`` estimates the TTL of each lease, and ``patience_s`` is the
+        request timeout in seconds.
         """
         began = self._runtime.now()
         await self._session.call(self._engine.ping(), began + patience_s)
@@ -178,10 +179,10 @@ class StatusCollector:
         return replace(view, locks=(), announcing=announcing, read_at=self._runtime.now())
 
     def _moving(self, sets: Iterable[PartitionsStatus]) -> list[Turnstile]:
-        """Return the lock queues of the next batch of partitions to poll: those that have no
-        owner or are changing owner.
+        """Return the lock queues of the partitions in ``sets`` that have no owner or are changing owner, so that
+        their status can be polled.
 
-        The partitions whose status was read longest ago come first.
+        At most `BATCH` are returned, starting with those that were polled longest ago.
         """
         moving = [partition_turnstile(one.name, number) for one in sets for number in unsettled(one)]
         return heapq.nsmallest(BATCH, moving, key=lambda one: self._seen_at.get(one.address, 0.0))
@@ -260,8 +261,9 @@ class StatusCollector:
         self._view_at = began + max(EVERY_S, self._add_cost("look", len(some), began) / PART_SHARE)
 
     async def _read_next(self) -> None:
-        """Read the status of the next batch of partitions, and of those locks that no browser page is
-        currently displaying.
+        """Read the status of the next batch of locks and partitions that are waiting to be polled for the web console.
+
+        Locks that a browser currently displays are polled separately.
         """
         began = self._runtime.now()
         some = [self._to_read.popleft() for _ in range(min(BATCH, len(self._to_read)))]
@@ -304,10 +306,10 @@ class StatusCollector:
                 known.pop(address, None)
 
     def _add_cost(self, kind: str, count: int, began: float) -> float:
-        """Record how long ``count`` status requests took, and return an estimate of their
-        cost to the server in seconds.
+        """Record the duration of ``count`` requests for lock status, and return an estimate of how many
+        seconds the server spent on them.
 
-        ``kind`` is the kind of the requests, and ``began`` is the time at which they were sent.
+        ``began`` is the time at which they were sent. Durations are tracked separately for each ``kind`` of request.
         """
         now = self._runtime.now()
         took_s = self._took_s.setdefault(kind, deque(maxlen=REMEMBERED))
@@ -316,8 +318,8 @@ class StatusCollector:
         # waiting for something else.
         cost_s = min(*took_s, USUAL_S if len(took_s) < ENOUGH else NEVER_S) * count
         if self._complete:
-            # Limit the load on the server: the more these requests cost, the longer the pause before polling the locks
-            # that nobody is viewing in the web console.
+            # To limit the load on the server, postpone the next poll of the locks that nobody is viewing. The delay is
+            # proportional to the cost of the requests just made.
             self._rest_at = max(self._rest_at, began) + cost_s / SHARE
         return cost_s
 
@@ -339,8 +341,10 @@ def is_lock(turnstile: Turnstile) -> bool:
 
 
 def unsettled(one: PartitionsStatus) -> list[int]:
-    """Return the numbers of the partitions that are still changing hands: they have no owner, not the assigned
-    one, or one that is leaving.
+    """Return the numbers of the partitions that are still changing hands.
+
+    Such a partition has no owner, is being handed over, is owned by a process that has left, or is assigned to a
+    process other than its current owner.
     """
     gone = {portion.name for portion in one.portions if portion.member is None}
     return [

@@ -67,7 +67,9 @@ class RequestGuard:
         return ""
 
     def _is_own_host(self, host: str) -> bool:
-        """Return whether the Host header of a request has an allowed name or an IP address."""
+        """Return whether ``host``, the Host header of an HTTP request, is an IP address or one of the host names under
+        which the web console may be reached.
+        """
         with contextlib.suppress(ValueError):
             name = urlsplit(f"//{host}").hostname or ""
             if name.lower() in self._names:
@@ -86,9 +88,9 @@ def _is_page_of(origin: str, host: str) -> bool:
 
 
 def has_token(headers: Headers, token: str) -> bool:
-    """Return whether a request has the right token.
+    """Return whether the Authorization header of an HTTP request contains the bearer token ``token``.
 
-    The comparison always takes the same time, so that nobody can guess the token by measuring it.
+    The comparison takes constant time, to prevent timing attacks.
     """
     given = headers.get("authorization", "").removeprefix("Bearer ")
     return hmac.compare_digest(given.encode("latin-1", "replace"), token.encode())

@@ -21,7 +21,8 @@ class StoreOverview:
 
     def __init__(self, client: Client, names: Sequence[str], publish: Callable[[str, Any], None]) -> None:
         self._client, self._names, self._publish = client, names, publish
-        self._troubles: dict[str, str] = {}  # maps a store to the error that ended the last change of its nodes
+        # For each key-value store, this holds the error that ended the last attempt to change its list of servers.
+        self._troubles: dict[str, str] = {}
         self._closed = threading.Event()
 
     def start(self, active: threading.Event) -> None:
@@ -45,10 +46,10 @@ class StoreOverview:
         return StoreAdmin(self._client, name).plan(drain=[node])
 
     def drain(self, name: str, node: str, epoch: int) -> None:
-        """Start to move all data away from a node, and return at once.
+        """Start moving all data off the server ``node`` of the store ``name``, in the background.
 
-        ``epoch`` is the version of the store's list of nodes that the user saw. Raises `Misuse` if the list has changed
-        since. If the move is interrupted, `holdfast store apply` can continue it.
+        ``epoch`` is the version of the store's server list on which the user based this decision. Raises `Misuse` if
+        the list has changed since. If the move is interrupted, `holdfast store apply` can continue it.
         """
         planned = self.plan(name, node)
         if planned.before.epoch != epoch or planned.before.moving:

@@ -120,8 +120,8 @@ class UpdateHub:
         self.active.set()
 
     def _leave(self) -> None:
-        """Pause the polling of lock status after `LINGER_S` seconds, unless a browser opens
-        a console page before then.
+        """Schedule the polling of lock status to pause in `LINGER_S` seconds, because no browser has the web console
+        open. Opening the console before then cancels the pause.
         """
         if not self._closed:
             self._pause = self._loop.call_later(LINGER_S, self.active.clear)
@@ -149,9 +149,10 @@ class UpdateHub:
             self._locks.pop(address, None)
 
     def _send(self, change: Callable[[], None], text: str) -> None:
-        """Send the event ``text`` to all browser pages that show the web console.
+        """Send the event ``text`` to all browser pages that have the web console open.
 
-        ``change`` is called first. It adds the event to the saved state that is sent to pages that are opened later.
+        Before sending, call ``change``, which applies the event to the cached status. A page that connects
+        later starts from that status.
         """
         # There must be no `await` between change() and the loop below, or a browser page that connects in
         # between could miss the event.

@@ -12,8 +12,8 @@ from .session import Session, lost_message
 
 
 class CellOpening:
-    """A client's handle on a cell (a value that only a lease's holder may write) that it has opened for writing, with
-    the cell's last known value and version.
+    """A handle for writing to a cell, which is a stored value that only a lease's holder may write. The handle
+    remembers the cell's last known value and version.
     """
 
     __slots__ = ("cell", "fence", "max_value_bytes", "pending", "unknown", "value", "version")
@@ -41,7 +41,9 @@ def check_cell(engine: Capabilities, name: str) -> str:
 
 
 def entry(key: str, value: bytes, create: bool) -> Change:
-    """Return a change that sets ``key`` to ``value`` in a cell (a stored value with keyed entries)."""
+    """Return a `Change` that sets the entry ``key`` of a cell (a small stored record) to ``value``. With ``create``, an
+    existing entry is left as it is.
+    """
     # Raises `Misuse` if `value` is None.
     if value is None:  # pyright: ignore[reportUnnecessaryComparison]
         raise Misuse("an entry of a cell must be bytes, not None; call delete(key) to remove an entry")
@@ -88,10 +90,10 @@ async def put(
     ``opening`` is the handle that the caller got when it opened the cell for writing. Return a bool for each change,
     which says whether it was applied.
     """
-    # `value` and the `changes` to the cell's key-value entries are written atomically. If `value` is None, only the
-    # entries change. Raises `StaleToken` if another client has taken over the cell, `Unavailable` if nothing was
-    # written, and `OutcomeUnknown` if the write may or may not have happened. In the last case, the next call retries
-    # that write first, so that it can never overwrite a later value.
+    # The whole write is atomic. If `value` is None, only the cell's entries change. This function raises
+    # `StaleToken` if another client has taken over the cell, and `Unavailable` if nothing was written. It raises
+    # `OutcomeUnknown` if the write may or may not have happened. The next call then retries that write first, so
+    # that it can never overwrite a later value.
     for data in (value, *(change.value for change in changes)):
         if data is not None and not isinstance(data, bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise Misuse(f"a cell stores bytes, not {type(data).__name__}")
@@ -151,16 +153,19 @@ async def _settle(
 async def read(
     session: Session, cell: str, keys: Sequence[str] | None, with_value: bool = True, give_up_at: float = NEVER_S
 ) -> CellSnapshot:
-    """Read a cell (a stored value with keyed entries) without opening it for writing."""
+    """Return the contents of a cell, which is a stored value with additional key-value entries. Reading needs no lock,
+    and does not disturb the cell's writer.
+    """
     # If `keys` is None, all entries are read.
     return await session.call(session.engine.read(cell, keys, with_value), give_up_at)
 
 
 async def read_own(session: Session, opening: CellOpening, keys: Sequence[str] | None) -> CellSnapshot:
-    """Read the entries named by ``keys`` from a cell (a stored value with keyed entries) that this
-    client has opened for writing.
+    """Read the entries ``keys`` of a cell, which is a stored value with key-value entries. ``opening`` is the handle
+    that this client got when it opened the cell for writing.
     """
-    # Raises `StaleToken` if the cell has been opened again since. If `keys` is None, all entries are returned.
+    # If `keys` is None, all entries are returned. Raises `StaleToken` if `opening` is out of date because someone has
+    # opened the cell for writing again.
     if opening.pending is not None:
         await _settle(session, opening, *opening.pending)
     snapshot = await read(session, opening.cell, keys, with_value=False)

@@ -28,7 +28,9 @@ UnderWay = Literal["", "renewal", "release"]
 
 
 class ClaimObserver(Protocol):
-    """An observer of one lease. It is told when other clients wait for the lock, and decides when to release it."""
+    """An observer of a lease that this client holds. It is told when other clients start to wait for the lock, and
+    decides when this client gives the lock up.
+    """
 
     # Any thread may call its methods.
 
@@ -36,13 +38,13 @@ class ClaimObserver(Protocol):
         """Handle the notification that another client is waiting for the lock that this client holds."""
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Return whether this client should now release the lease of ``claim_state``, for which
-        other clients are waiting.
+        """Return whether this client should now release a lock that other clients are waiting for. ``claim_state`` is
+        the state of its lease on that lock.
         """
         ...
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Called when the lease was released or lost."""
+        """Handle the end of the observed lease ``claim_state``, which was released or lost."""
 
 
 class ClaimState:
@@ -101,10 +103,11 @@ class ClaimState:
         self.ends_when_unsure = False  # whether a failed renewal ends the lease before its deadline
         self.ended = ""  # How the lease ended: "released", "lost", "given up" or "detached". It is empty until then.
         self.why = ""
-        # The time at which this lock request was first sent to the engine, or None if there
-        # is nothing there to release.
+        # This is when the lock request was first sent to the server. It is None whenever the server has no such
+        # request, so that nothing needs to be released.
         self.first_sent: float | None = None
-        self.deadline = NEVER_S  # when the lease expires; infinity (`NEVER_S`) until the engine confirms it
+        # This is when the lease expires. It is infinity (`NEVER_S`) until the server has confirmed the lease.
+        self.deadline = NEVER_S
         # If a helper process also renews this lease, this function returns the expiry time that
         # its renewals have reached.
         self.helper_deadline: Callable[[], float] | None = None
@@ -112,7 +115,8 @@ class ClaimState:
         # While the client waits for the lock, this is when it next asks the engine whether it has been granted.
         self.check_at = NEVER_S
         self.hold_until = NEVER_S
-        self.release_at = NEVER_S  # when to ask `observer` whether the lock may be released
+        # If the client keeps this lease for reuse, this is when it next checks whether to release it.
+        self.release_at = NEVER_S
         self.scheduled_at = NEVER_S
         self.under_way: UnderWay = ""
         self.observer: ClaimObserver | None = None
@@ -123,11 +127,12 @@ class ClaimState:
         self.end_mailboxes: list[Mailbox] = []
 
     def acknowledge(self, sent: float, status: ClaimStatus, renew_share: float = 1 / 3) -> None:
-        """Record the server's reply to a lock request or renewal: update the lease's deadline, and
-        schedule the next renewal.
+        """Record ``status``, the server's reply to a lock request or renewal that was sent at the time ``sent``.
+
+        This updates the lease's deadline and schedules the next renewal.
         """
-        # `sent` is the time at which the request was sent. `renew_share` is the part of the lease's length after which
-        # the lease is renewed.
+        # `sent` is the time at which the request was sent. The next renewal is due when the fraction `renew_share` of
+        # the lease's TTL has passed.
         ttl_s = self.claim.ttl_s
         # Keep the known fencing token if the reply has none. That happens with a delayed reply from
         # before this client got the lock.
@@ -171,5 +176,5 @@ class ClaimState:
 
     @property
     def early_s(self) -> float:
-        """How many seconds before its due time the lease may be renewed."""
+        """How many seconds ahead of schedule this lease may be renewed: one twelfth of its TTL."""
         return self.claim.ttl_s / 12

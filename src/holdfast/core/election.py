@@ -82,14 +82,16 @@ class Candidate(NamedTuple):
 
 
 def election_turnstile(engine: Capabilities, name: str) -> Turnstile:
-    """Return the queue of an election, in which the first candidate leads."""
+    """Return the `Turnstile` (queue) in which the candidates of the election ``name`` wait. The candidate at the head
+    of the queue is the leader.
+    """
     return Turnstile("election", check_name(name), 1, announces=engine.groups)
 
 
 def rules(engine: Capabilities, name: str, ttl_s: float | None, on_unsure: OnUnsure) -> ElectionRules:
-    """Validate the settings of an election, and return them.
+    """Validate the arguments for the leader election ``name``, and return them as an `ElectionRules` object.
 
-    Raises `Misuse` for a wrong setting, and `Unsupported` if the engine has no elections.
+    Raises `Misuse` for an invalid argument, and `Unsupported` if the engine does not support elections.
     """
     cells.check_cell(engine, name)
     if on_unsure not in get_args(OnUnsure):
@@ -225,7 +227,9 @@ async def campaign(session: Session, claim_state: ClaimState, term: Candidacy, t
 
 
 class LeadershipBase(LeaseBase):
-    """The base class of the lease that a process holds while it is the leader of an election."""
+    """The base class of the objects that represent this process's leadership of an election. Leadership is a kind of
+    lease: the process leads for as long as it holds the lease.
+    """
 
     __slots__ = ()
 
@@ -284,7 +288,7 @@ async def history(session: Session, rules: ElectionRules, timeout_s: float | Non
 
 
 def watch(session: Session, rules: ElectionRules) -> Watch[Leader | None]:
-    """Return an object that reports the present leader of an election, and then each change."""
+    """Return a `Watch` on an election, which reports the current leader and then each change of leader."""
     return Watch(session, rules.turnstile, functools.partial(_look, session, rules.turnstile))
 
 
@@ -294,9 +298,10 @@ async def _look(session: Session, turnstile: Turnstile) -> tuple[Leader | None, 
 
 
 class ElectionState(NamedTuple):
-    """The leader of an election and the candidates that wait behind it, as one read of the queue showed them.
+    """A snapshot of an election: its leader and the waiting candidates.
 
-    ``first_end_s`` is the number of seconds until the first of their leases expires, unless it is renewed.
+    The leader and each candidate have a lease. ``first_end_s`` is the number of seconds until the earliest of these
+    leases expires, if it is not renewed.
     """
 
     leader: Leader | None
@@ -306,8 +311,8 @@ class ElectionState(NamedTuple):
 
 async def read_state(session: Session, turnstile: Turnstile, give_up_at: float = NEVER_S) -> ElectionState:
     """Read from the engine who leads an election, and which candidates wait."""
-    # Read the stored description of the leader before the election's queue, so that the queue shows whether the process
-    # that wrote the description still leads.
+    # The leader stores a record about itself, which may outlast its leadership. Read that record first and the
+    # election's queue second, so that the queue shows whether the record's writer still leads.
     record = LeadershipRecord.load((await cells.read(session, turnstile.address, (), True, give_up_at)).value)
     snapshot = await session.call(session.engine.look(turnstile), give_up_at)
     leader = _leader_of(snapshot.admitted[0], record, session.runtime.wall()) if snapshot.admitted else None

@@ -47,7 +47,7 @@ class EngineClient:
         # Maps the address of each watched lock to the mailboxes (in-process message queues) that receive its
         # notifications. Hold ``mutex`` to modify it.
         self.watchers: dict[str, dict[int, Mailbox]] = {}
-        self.listening = False  # whether the engine notifies this client, and no notification was missed
+        self.listening = False  # whether this client has subscribed to the server's notifications about its locks
         self.abandoned = ""  # Set only in a forked child, to the reason why it may not use its parent's leases.
 
     def refuse_fork(self) -> None:
@@ -217,7 +217,8 @@ class EngineClient:
             if not claim_state.admitted and claim_state.deadline < NEVER_S:
                 claim_state.check_at = now
             elif claim_state.observer is not None:
-                # Renew the lease now, because only the reply to a renewal tells whether other clients want the lock.
+                # A notification that other clients are waiting for this lock may have been missed. Renew the lease now,
+                # because the reply to a renewal also carries that information.
                 claim_state.due = min(claim_state.due, now)
             else:
                 continue

@@ -57,8 +57,9 @@ def call_on_request(session: Session, claim_state: ClaimState, callback: Callabl
 
 
 class _WatchEnder:
-    """A listener that stops ``watch`` as soon as any notification is posted to it. It is used to stop watching for
-    requests to resign once the leader's lease has ended.
+    """An adapter that stops ``watch`` as soon as it receives any notification.
+
+    A leader uses it so that, when its lease ends, it stops watching for requests to resign.
     """
 
     def __init__(self, watch: Watch[Any]) -> None:
@@ -154,7 +155,7 @@ class _Asking:
         self._to = to
         self._stay_out_s = stay_out_s
         self._former: Leader | None = None  # the leader at the time when this hand-over began
-        # These are the ids of the candidates that were seen waiting while the original leader was still leading.
+        # These are the ids of the election's candidates that were seen waiting while `_former` was still the leader.
         self._rivals: set[str] = set()
         self._asked = ""  # the id of the leader that has been asked to resign
         self._request: ClaimState | None = None
@@ -204,8 +205,9 @@ class _Asking:
         """Return whether ``leader`` is the same process that was leading when this hand-over began. It may have
         resigned and been elected again since.
         """
-        # The owner name is not enough to tell, because several candidates may share it, such as the threads of one
-        # process. So rule out the candidates that waited behind the original leader.
+        # Comparing `owner` names is not enough, because several candidates, such as the threads of one process, can
+        # have the same name. So also check that this leader is not one of `_rivals`, the candidates that were queued
+        # behind the original leader.
         return self._former is not None and leader.owner == self._former.owner and leader.id not in self._rivals
 
     def _can_follow(self, seen: _QueueState) -> bool:
@@ -218,19 +220,20 @@ class _Asking:
         leader, waiting, end_s = await election.read_state(self._session, self._rules.turnstile)
         began = leader is not None and leader.since is not None
         if leader is not None and not began:
-            # A newly elected leader still has to record that it has started. That step sends no
-            # notification, so poll again soon.
+            # The new leader has not yet recorded the start of its term. No notification is sent when
+            # it does, so poll again soon.
             end_s = min(end_s, BEGINNING_S)
-        # The request for the leader to resign has a lease, which can expire, for example during a server outage. Treat
-        # an expired request as not made, so that it is sent again.
+        # A request that the leader resign is stored with a TTL, so it can expire, for example during a server outage.
+        # In that case, forget that it was made, so that it is sent again.
         asked = "" if self._request is None or self._request.ended else self._asked
         return _QueueState(leader, began, {claim.id: claim.owner for claim in waiting}, asked), end_s
 
     async def _ask(self, leader: Leader) -> None:
         await self.withdraw()
         session = self._session
-        # Only the original leader is made to wait before it campaigns again. `leader` may be a third candidate, which
-        # was elected because the requested successor was not ready in time.
+        # `stay_out_s` is how long a leader must wait after resigning before it campaigns again. It applies only to the
+        # leader that was first asked to resign, and not to a candidate that was elected afterwards because the
+        # requested successor was not ready.
         stay_out_s = self._stay_out_s if self._is_former(leader) else 0.0
         payload = StoredRequest(session.owner, leader.id, self._to, stay_out_s).dump()
         self._request = group.new_member(session, self._requests, payload, None)

@@ -28,8 +28,10 @@ class StoredRequest(NamedTuple):
     stay_out_s: float
 
     def dump(self) -> bytes:
-        """Encode this request for a change of leader as JSON. ``owner`` is left out, because the queue entry that
-        carries the JSON already records it.
+        """Encode this request for a change of leader as JSON.
+
+        The JSON omits ``owner``, the process that made the request, because the server
+        already stores that alongside it.
         """
         return json.dumps({"leader": self.leader, "to": self.to, "stay_out_s": self.stay_out_s}).encode()
 
@@ -61,10 +63,10 @@ async def read_requests(session: Session, elected: Turnstile, give_up_at: float 
 
 
 async def is_another_named(session: Session, elected: Turnstile, give_up_at: float) -> bool:
-    """Return whether a hand-over request names another waiting candidate as the next leader of the election
+    """Return whether someone has asked for a different waiting candidate to become the next leader of the election
     ``elected``. If so, this process must not lead.
 
-    If several requests name different candidates, the oldest request wins, so that two candidates
+    If several such hand-over requests name different candidates, the oldest request wins, so that two candidates
     never wait for each other.
     """
     if not session.engine.capabilities.groups:

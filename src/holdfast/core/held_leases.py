@@ -47,8 +47,8 @@ class UnscopedAcquisition(Acquisition):
         self.claim_state = lease._claim_state
 
     def post(self, signal: Signal) -> None:
-        """Receive a notification about this lock. If its lease has ended, stop counting the lock as held by the
-        thread or task that acquired it.
+        """Handle a notification about this lock: if its lease has ended, remove it from the record of locks that the
+        acquiring thread or task holds.
         """
         if self.claim_state.ended:
             self.holder.forget(self)
@@ -62,15 +62,16 @@ class LeaseHolder:
     def __init__(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
         # Maps a lock's key to the unreleased acquisitions of that lock, oldest first.
         self.held: dict[str, list[Acquisition]] = {}
-        # Maps the key of each lock that is no longer held to None if it was released, or to its lease if it was lost.
+        # Records how this thread or task stopped holding each lock, by the lock's key. The value is None if the lock
+        # was released, or the lease if it was lost.
         self.ended: dict[str, Any] = {}
         self.is_gone = False
         # If an asyncio task holds the locks, this is a weak reference to its task-local storage, which shows whether
         # the task has ended. It is None for a thread.
         self.local_values: weakref.ref[Any] | None = None
-        self._mutex = mutex  # other threads of the client may change this object, too
-        # This set is shared by the whole client. It has a `LeaseHolder` for each thread or task that holds leases, even
-        # if that thread or task has ended.
+        self._mutex = mutex  # The mutex is needed because other threads may also change this object.
+        # `everyone` is the client's set of all `LeaseHolder` objects: one for each thread or task that holds leases,
+        # even if that thread or task has since ended.
         self._everyone = everyone
         everyone.add(self)
 
@@ -83,14 +84,14 @@ class LeaseHolder:
         return local_values is None or bool(local_values.has_ended())
 
     def move(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
-        """Prepare this record of held locks for use in a forked child process, and mark the locks
-        as belonging to the parent.
+        """Adapt this record of one thread's or task's locks after a fork. In the child process, that thread or task
+        counts as ended, because it belongs to the parent.
 
-        ``mutex`` is the child's new mutex, and ``everyone`` is the child's new set of all such
-        records, which this one joins.
+        The record uses the child's ``mutex`` from now on, and is added to ``everyone``, the
+        child's set of all such records.
         """
-        # The thread or task that holds these leases belongs to the parent process, so the
-        # forked child treats it as ended.
+        # The thread or task that holds these locks runs only in the parent process, so mark it
+        # as gone in the forked child.
         self.is_gone = True
         self._mutex = mutex
         self._everyone = everyone
@@ -109,8 +110,8 @@ class LeaseHolder:
             if type(claim_state) is ClaimState:
                 claim_state.observer = AbandonedLeaseWatch()
             elif claim_state is not None:
-                # This is a sticky lock, whose lease the client keeps between acquisitions. Here `claim_state` is a
-                # `StickyUse`, which stands for one acquisition.
+                # This is a sticky lock: the client reuses one lease for many acquisitions. Here `claim_state` is a
+                # `StickyUse`, which represents just one of them.
                 claim_state.abandoned_watch = AbandonedLeaseWatch()
 
     def add(self, key: str, new: Acquisition) -> None:
@@ -123,29 +124,31 @@ class LeaseHolder:
             self.held.setdefault(key, []).append(new)
 
     def top(self, key: str, block: object = None) -> Acquisition | None:
-        """Return this thread's or task's most recent unreleased acquisition of the lock ``key``, or None."""
-        # If a lock object is passed as `block`, return instead the acquisition that a `with`
-        # statement on that object made.
+        """Return this thread's or task's most recent unreleased acquisition of the lock ``key``, or None.
+
+        If ``block`` is a lock object, look instead for the acquisition made by a ``with`` statement on that object.
+        """
+        # If `block` is given, it is a lock object, and the result is the acquisition made by `with block:`.
         for acquisition in reversed(self.held.get(key, ())):
             if acquisition.lease is not None if block is None else acquisition.block is block:
                 return acquisition
         return None
 
     def take_out(self, key: str, block: object) -> tuple[Any, bool]:
-        """Prepare to release the lock ``key``: remove its latest acquisition from the locks that
-        this thread or task holds.
+        """Remove the latest acquisition of the lock ``key`` from the record of locks that this thread or task holds.
+        This does not release the lock on the server.
         """
-        # If `block` (a lock object) is given, remove the acquisition made by that object's `with` block
-        # instead of the latest one. Returns the lease, and whether the caller must release it. Raises KeyError
-        # if there is no such acquisition.
+        # `block` is None, or the lock object whose `with` block is ending. In the second case, remove the
+        # acquisition that this block made. Returns the lease, and whether the caller must release it. Raises
+        # KeyError if there is no such acquisition.
         with self._mutex:
             if block is None and key not in self.held:
                 lost = self.ended.pop(key)
                 return lost, lost is not None
             found = self.top(key, block)
             if found is not None and found.lease is None:
-                # The lock was already released by hand inside its ``with`` block. If it was then acquired again with
-                # `acquire()`, use that acquisition instead.
+                # The caller has already released the lock explicitly inside its ``with`` block. If it then called
+                # `acquire()` again, that later acquisition is the one to release now.
                 self._remove(key, found)
                 found = next((one for one in reversed(self.held.get(key, ())) if one.block is None), None)
             if found is None:
@@ -199,13 +202,13 @@ class AbandonedLeaseWatch:
             )
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Return False: a lease that its thread or task left behind is not released automatically, because another
-        thread may still rely on it.
+        """Return whether to release a lock whose thread or task has ended without releasing it. This is always False,
+        because another thread may still rely on the lock.
         """
         return False
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Do nothing. This class only warns about locks that are still held, so it ignores the end of a lease."""
+        """Handle the end of a lease by doing nothing, since this class only warns about locks that are still held."""
 
 
 class OwnerLifetime:
@@ -250,7 +253,7 @@ class HeldLeases:
         return key in self._own().held
 
     def depth(self, key: str) -> int:
-        """Return in how many nested ``with`` blocks of a lock the running thread or task is."""
+        """Return how many nested ``with`` blocks of the lock ``key`` the current thread or task is inside."""
         return sum(acquisition.block is not None for acquisition in self._own().held.get(key, ()))
 
     def top(self, key: str) -> Any:
@@ -266,7 +269,7 @@ class HeldLeases:
         return holder is not None and bool(holder.held)
 
     def leases(self, key: str) -> list[Any]:
-        """Return the leases of a lock that the running thread or task holds."""
+        """Return the leases that the current thread or task holds on the lock identified by ``key``."""
         # Leases that were lost, or that are about to be released in the background, are left out.
         held = self._own().held.get(key)
         if held is None:
@@ -274,7 +277,7 @@ class HeldLeases:
         return [one.lease for one in held if one.lease is not None and one.lease.is_held and not one.lease._is_ending]
 
     def push(self, key: str, lease: Any, block: object = None) -> None:
-        """Record that the running thread or task has acquired a lock."""
+        """Record that the running thread or task has acquired the lock ``key``, and holds it with ``lease``."""
         # If the lock was acquired by a `with` statement, `block` is the lock object used in that
         # statement; otherwise it is None.
         own = self._own()
@@ -284,8 +287,9 @@ class HeldLeases:
             return
         if own.ended:
             own.ended.pop(key, None)
-        # A lease from the class `Both`, which combines two locks, has no ``_claim_state`` and so cannot report that it
-        # has ended. It therefore stays recorded as held until `pop` is called.
+        # Record the acquisition without subscribing to the end of its lease; it stays recorded until `pop` is called.
+        # Leases of the class `Both` (two locks held together) always take this path, because they have no
+        # `_claim_state` to subscribe to.
         if block is not None or not hasattr(lease, "_claim_state"):
             own.add(key, Acquisition(lease, block))
             return
@@ -293,14 +297,14 @@ class HeldLeases:
         own.add(key, new)
         new.claim_state.end_mailboxes.append(new)
         if new.claim_state.ended:
-            # The lease has already ended, so the notification just subscribed to may never come. Remove the
-            # record of this acquisition now.
+            # `end_mailboxes` are notified when the lease ends, but it has already ended, so `new` may never be
+            # notified. Remove `new` from the held locks right away.
             own.forget(new)
 
     def pop(self, key: str, block: object = None) -> tuple[Any, bool]:
         """Remove the record of the latest acquisition of the lock ``key`` by the current thread or task."""
-        # If a lock object is passed as `block`, remove the acquisition that a `with` statement on that
-        # object made. The result is the lease, and whether the caller has to release it. Raises KeyError if
+        # Returns the lease, and whether the caller has to release it. If `block` (a lock object) is given,
+        # the acquisition made by `with block:` is removed instead of the latest one. Raises KeyError if
         # there is no such acquisition.
         own = self._own()
         held = own.held.get(key)
@@ -311,8 +315,8 @@ class HeldLeases:
             return held[0].lease, True
         if block is None:
             if key not in own.held and key not in own.ended:
-                # The calling thread or task does not hold this lock. It is allowed to release it on behalf of a thread
-                # or task that has ended, so look for one.
+                # The calling thread or task does not hold this lock. But it may release a lock whose holder has ended,
+                # so look for an ended thread or task that holds it.
                 own = next((one for one in list(self._everyone) if one.top(key) and one.has_ended()), own)
         elif own.top(key, block) is None:
             # A generator can be resumed by any thread, so the ``with`` block being exited may have been entered in
@@ -321,7 +325,9 @@ class HeldLeases:
         return own.take_out(key, block)
 
     def to_inherit(self) -> list[LeaseHolder]:
-        """Return the locks that the running thread holds, so that a forked child process knows them."""
+        """Return the records of held locks to pass on to a forked child process: that of the current thread, and any
+        that this process inherited from its own parent.
+        """
         return [self._own(), *self._inherited]
 
     def inherit(self, holders: list[LeaseHolder]) -> None:

@@ -27,8 +27,8 @@ class RateLimitRules:
 
 def rules(engine: Capabilities, name: str, calls: int, per_s: float) -> RateLimitRules:
     """Validate the settings of a rate limit, and return them."""
-    # Raises `Misuse` for an invalid setting. Raises `Unsupported` if the engine drops a client's semaphore permits when
-    # it disconnects, because each call is counted by a permit that must last for the whole period.
+    # Raises `Misuse` for an invalid setting. The rate limit counts each call by holding a semaphore permit for the
+    # whole period, so this raises `Unsupported` if the engine frees a client's permits when it disconnects.
     if not engine.weighted or engine.ttl_s is not None or engine.tied:
         raise Unsupported(
             f"the {engine.engine} engine has no rate limits, because they need permits that stay taken after "
@@ -66,17 +66,19 @@ async def take(session: Session, rules: RateLimitRules) -> bool:
 
 
 async def _keep(session: Session, permit: ClaimState) -> bool:
-    """Detach a rate limiter's ``permit``, so that it stays taken until it expires one rate-limit period from now.
-    Return False if it has already expired.
+    """Leave a rate limiter's ``permit`` taken on the server, so that it expires by itself one
+    rate-limit period from now.
 
-    That happens if this process was paused, or the engine did not answer, for longer than the period.
+    Return False if the permit has already expired. That happens if this process was paused, or the server did not
+    answer, for longer than the period.
     """
     try:
         await leases.detach(session, permit)
     except LeaseLost:
         return False
     except HoldfastError:
-        # The error keeps the caller from making its rate-limited call, so give the permit back for others to use.
+        # This error will propagate, so the caller will not make the call that the permit was for. Return the permit to
+        # the rate limiter, so that others can use it.
         await session.undo(permit, 0.0)
         raise
     except BaseException:

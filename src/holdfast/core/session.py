@@ -46,8 +46,8 @@ class Session(EngineClient):
         # before acquiring the first lock.
         self._listens_first = engine.capabilities.ttl_s is not None or engine.capabilities.tied
         self._numbers = itertools.count(1)
-        # This function returns whether the current thread is the one that receives the server's replies. If a finalizer
-        # releases a lease in that thread, it must not wait for the reply.
+        # `_receives_replies()` returns whether the current thread is the one that reads the server's replies. A
+        # finalizer that releases a lease in that thread must not wait for the reply, because nobody would read it.
         self._receives_replies: Callable[[], bool] = getattr(runtime.link, "receives_replies", bool)
 
     def new_claim_state(
@@ -75,7 +75,9 @@ class Session(EngineClient):
         return claim_state
 
     def watch_handle(self, claim_state: ClaimState, handle: object) -> None:
-        """Release a lease if the user's lease object is garbage-collected without having been released."""
+        """Arrange for a lease to be released if ``handle``, the lease object that the application holds, is
+        garbage-collected while the lease is still held.
+        """
         claim_state.handle = weakref.ref(handle, lambda _: self.renewer.orphan(claim_state))
 
     def new_life(self) -> LeaseLife | None:
@@ -100,13 +102,13 @@ class Session(EngineClient):
             await self._prepare(give_up_at)
         if claim_state.first_sent is None:
             if claim_state.token and not claim_state.unknown:
-                # This request already had a place in the queue, which expired. Another client may still be evicting
-                # that entry by its id, so queue again under a new id.
+                # This lock request was queued before, but its queue entry expired. Use a new id, because another client
+                # may still be removing the entry with the old id.
                 self.claim_states.pop(claim_state.claim.id, None)
                 claim_state.claim = claim_state.claim._replace(id=self.new_id())
             claim_state.first_sent = runtime.now()
-        # If the request is retried, the server may have executed the very first attempt. To be safe, count the lease's
-        # TTL from the time when that attempt was sent.
+        # Count the lease's TTL from the first attempt to send this request, even on a retry, because the server may
+        # have executed that first attempt.
         sent = claim_state.first_sent
         claim = claim_state.claim
         # A notification about this lock request may arrive before the reply to it, so register the
@@ -129,7 +131,8 @@ class Session(EngineClient):
                 claim_state.first_sent = None
             raise
         if status.state is State.ADMITTED and not status.wanted and not renewer.closing:
-            # Fast path for a lock that was free: this is an inlined version of what `_entered` does in that case.
+            # The lock was granted at once. For speed, record that here instead of calling the
+            # general handler `_entered`.
             self.claim_states[claim.id] = claim_state
             claim_state.acknowledge(sent, status, renewer.renew_share)
             renewer.reschedule(claim_state)
@@ -169,8 +172,8 @@ class Session(EngineClient):
             claim_state.claim = claim_state.claim._replace(id=self.new_id())
             return await self.enter(claim_state, nowait, give_up_at)
         if not claim_state.unknown:
-            # Every lock request was answered, so no delayed one can still add this client to the queue.
-            # Nothing is left to release.
+            # The lock was not granted, and every attempt got a reply, so no delayed request can still add this client
+            # to the queue. Mark the request as never sent, so that no release is sent for it.
             claim_state.first_sent = None
         return status
 
@@ -211,8 +214,8 @@ class Session(EngineClient):
 
     def _record(self, claim_state: ClaimState, sent: float, status: ClaimStatus) -> None:
         if self.renewer.closing:
-            # The client was closed while the request was in flight. Setting ``first_sent`` makes the caller withdraw
-            # the lock request from the engine.
+            # The client was closed while its lock request was in flight. Record that the request was sent, so that the
+            # caller's cleanup withdraws it from the server.
             claim_state.first_sent = sent
             self._refuse()
         self.claim_states[claim_state.claim.id] = claim_state
@@ -224,8 +227,9 @@ class Session(EngineClient):
             claim_state.report("waiting")
 
     def mark_held(self, claim_state: ClaimState) -> None:
-        """Mark the lock request ``claim_state`` as held, once the thread or task that waited for the lock has
-        learned that it was granted.
+        """Record that this client now holds the lock that it requested with ``claim_state``.
+
+        This is called once the acquiring thread or task has learned that the lock was granted.
         """
         claim_state.admitted = True
         claim_state.check_at = NEVER_S
@@ -292,7 +296,7 @@ class Session(EngineClient):
 
     async def release_many(self, claim_states: Sequence[ClaimState]) -> None:
         """Release many leases with one request."""
-        # Requests that fail are repeated in the background.
+        # If a lease cannot be released now, its release is retried in the background.
         now = self.runtime.now()
         due: list[ClaimState] = []
         for claim_state in claim_states:

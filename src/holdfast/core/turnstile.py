@@ -42,8 +42,8 @@ def blockers(ahead: Iterable[int], weight: int, capacity: int) -> list[int]:
     """Return which of the clients ahead in a lock's queue keep a waiting client from getting the lock. The client needs
     ``weight`` of the lock's ``capacity`` permits.
     """
-    # `ahead` lists the weights (numbers of permits) of the clients ahead in the queue, the nearest first. The result is
-    # a list of indexes into `ahead`, and is empty if the client can have the lock now.
+    # `ahead` lists how many permits each of the clients ahead has asked for, starting with the nearest client. The
+    # result is a list of indexes into `ahead`. It is empty if the waiting client can get the lock now.
     excess = weight - capacity - 1
     nearest: list[tuple[int, int]] = []
     for index, other in enumerate(ahead):
@@ -82,8 +82,9 @@ def other_capacity(turnstile: Turnstile, stored: int) -> Misuse:
 
 
 def next_token(last: int, now_us: float) -> int:
-    """Return a new fencing token above the last one.
+    """Return a new fencing token that is greater than the previous token ``last``.
 
-    The token is taken from the clock, so that tokens still rise after the engine has lost its data.
+    The token is at least the current time in microseconds, ``now_us``, so that tokens keep rising even if
+    the server has lost its data.
     """
     return max(last + 1, int(now_us))

@@ -81,9 +81,8 @@ def judge(facts: EngineFacts) -> list[Finding]:
 
 
 def suggest_ttl(facts: EngineFacts, machine: Machine) -> TtlSuggestion:
-    """Suggest how long leases should last, from measured pauses and round trips.
-
-    The pauses are those of this machine, and the round trips go to the servers.
+    """Suggest a TTL for leases, based on how long processes on ``machine`` were seen to stall, and on the round-trip
+    times to the servers in ``facts``.
     """
     rules = RULES.get(facts.engine)
     trips_s = [took_s for node in facts.nodes for took_s in node.trips_s]

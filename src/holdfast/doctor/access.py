@@ -9,9 +9,10 @@ from .findings import Finding, fine, note, risky
 
 
 def judge(access: ServerAccess) -> list[Finding]:
-    """Check whether clients need a password and use TLS.
+    """Return the findings of `holdfast doctor` on whether the servers require a password and use TLS.
 
-    A missing protection is a risk, but only a note if all servers are on this machine.
+    A missing password or missing TLS is reported as a risk. If all servers are on this machine, it
+    is reported only as a note.
     """
     missing = note if all(map(_is_loopback, access.hosts)) else risky
     found = [fine("password", "clients have to log in")]

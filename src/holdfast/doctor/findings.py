@@ -46,7 +46,10 @@ def risky(check: str, what: str, why: str, fix: str) -> Finding:
 
 
 def unknown(check: str, what: str, why: str, fix: str) -> Finding:
-    """Return a check result of the severity "unknown": a setting could not be read."""
+    """Return the result for a diagnostic check that could not read a setting. Its severity is "unknown".
+
+    ``check`` names the check, ``what`` says what was found, ``why`` says why it matters, and ``fix`` says what to do.
+    """
     return Finding("unknown", check, what, why, fix)
 
 
@@ -61,8 +64,8 @@ def fine(check: str, what: str) -> Finding:
 
 
 def of_nodes(nodes: Iterable[NodeFacts], *checks: Callable[[NodeFacts], Finding | None]) -> list[Finding]:
-    """Run each of ``checks`` on each of the servers in ``nodes`` that replied, and return the
-    findings for `holdfast doctor`.
+    """Run every function in ``checks`` on every server in ``nodes``, and return the findings for the report of
+    `holdfast doctor`. Servers that did not reply are skipped.
 
     If several servers have the same finding, it is returned once and lists all of them.
     """
@@ -115,10 +118,10 @@ def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:
 
 
 def even(check: str, size: int, what: str) -> list[Finding]:
-    """Return a note if a cluster has an even number of voting servers.
+    """Check whether a cluster has an even number (``size``) of voting servers. If so, return a list with one finding,
+    which says that one server fewer would tolerate as many failures. Otherwise return an empty list.
 
-    With one server fewer, the cluster would tolerate as many failures. ``what`` is the word for the servers in the
-    note, such as "members".
+    ``check`` is the name of the check, and ``what`` is the finding's word for the servers, such as "members".
     """
     if size % 2:
         return []
@@ -133,10 +136,10 @@ def even(check: str, size: int, what: str) -> list[Finding]:
 
 
 def majority(check: str, size: int, named: int, what: str) -> list[Finding]:
-    """Check how many servers of a cluster may fail if the cluster decides by majority.
+    """Return the findings of ``holdfast doctor`` about a majority-based cluster of ``size`` servers: how many server
+    failures it tolerates, and whether the URL lists all its servers.
 
-    Also check whether the URL names all servers. The cluster has ``size`` servers, and the URL names ``named`` of them.
-    ``what`` is the word for the servers in the result, such as "members".
+    ``named`` is the number of servers in the URL. ``what`` is what the messages call the servers, such as "members".
     """
     if size == 1:
         why = "while it is down, no lock can be acquired; if its disk is lost, so are all locks and cells"
@@ -153,10 +156,10 @@ MAX_OFFSET_S = 1.0
 
 
 def clocks(nodes: Sequence[NodeFacts], why: str) -> list[Finding]:
-    """Report each server whose clock differs from this machine's by more than `MAX_OFFSET_S` seconds.
+    """Check the servers' clocks, and return a finding for each one that differs from this machine's by more than
+    `MAX_OFFSET_S` seconds. Differences that may be measurement errors are ignored.
 
-    ``why`` says what a wrong clock means for locks on these servers. Differences that may be measurement errors are
-    ignored.
+    ``why`` is the text that explains to the user how a wrong clock affects locks on these servers.
     """
     read = [node for node in nodes if node.clock is not None]
     if not read:

@@ -27,10 +27,10 @@ SLOW_CLOCKS = ("hpet", "acpi_pm", "jiffies", "refined-jiffies", "pit")
 
 
 class Pauses(NamedTuple):
-    """How long this process was prevented from running.
+    """A measurement of how long this process was stalled, for example by the operating system or by garbage collection.
 
-    A thread has measured this: it slept for a millisecond again and again. ``worst_s`` and ``p99_s`` say how much
-    longer than a millisecond the sleeps took. ``gc_worst_s`` is the duration of the longest garbage collection.
+    It is made by a thread that repeatedly sleeps for one millisecond. ``worst_s`` and ``p99_s`` are the maximum and the
+    99th percentile of the time by which it overslept. ``gc_worst_s`` is the duration of the longest garbage collection.
     """
 
     watched_s: float
@@ -92,8 +92,8 @@ def watch_pauses(watch_s: float) -> Pauses:
     """
     over: list[float] = []
     collections: list[float] = [0.0]
-    # `began` is the start time of the current garbage collection. Infinity makes the measurement ignore a collection
-    # that was already running, whose start is unknown.
+    # `began` is the start time of the current garbage collection. It is initially infinite, so that a collection that
+    # is already running is ignored.
     began = math.inf
 
     def collected(phase: str, info: Mapping[str, Any]) -> None:
@@ -145,7 +145,8 @@ def ntp_state() -> NtpState | None:
 
     The result is None if that cannot be read.
     """
-    # With 0 as ``modes``, adjtimex only reads the clock, and needs no special rights.
+    # This calls Linux's adjtimex(2) with the field `modes` set to 0, which only reads the clock's
+    # state and needs no privileges.
     if sys.platform != "linux":
         return None
     try:

@@ -111,7 +111,9 @@ def sentinels(facts: EngineFacts) -> list[Finding]:
 
 
 def failover_s(facts: EngineFacts) -> float | None:
-    """Return after how many seconds a failed Redis primary is replaced, as an estimate; None if never."""
+    """Estimate how many seconds it takes to replace a failed Redis primary. Return None if
+    there is no automatic failover.
+    """
     # The sentinels wait for the configured time, and then need about two seconds to choose a new primary.
     if "down-after-milliseconds" in facts.says:
         return float(facts.says["down-after-milliseconds"]) / 1000 + 2

@@ -13,7 +13,9 @@ CORRECTED = ((3, 44, 6), (3, 50, 7))
 
 
 def judge(facts: EngineFacts) -> list[Finding]:
-    """Check whether the SQLite file with the locks is in a safe place."""
+    """Check whether a SQLite file is suitable for storing locks, for example by its file system, permissions and free
+    disk space. Return the findings for `holdfast doctor`.
+    """
     return of_nodes(facts.nodes, file_system, version, writable, permissions, space, log, layout, durability)
 
 

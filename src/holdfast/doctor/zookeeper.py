@@ -75,7 +75,9 @@ def ensemble(size: int, servers: list[NodeFacts]) -> list[Finding]:
 
 
 def access(facts: EngineFacts) -> list[Finding]:
-    """Check whether the chroot in a ZooKeeper URL exists and can be read."""
+    """Return the problems that `holdfast doctor` found with access to ZooKeeper: the chroot path in the URL does not
+    exist, or the user may not read holdfast's nodes.
+    """
     found: list[Finding] = []
     if facts.says.get("chroot") == "missing":
         found.append(

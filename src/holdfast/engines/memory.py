@@ -44,8 +44,8 @@ class MemoryEngine(MemoryState):
     def async_link(self) -> AsyncMemoryLink:
         return AsyncMemoryLink(self)
 
-    # The body of each request below is a function. The link (the client's connection object) calls it while
-    # holding the engine's mutex.
+    # In this in-memory engine, a request carries a Python function instead of a message for a server. The client runs
+    # the request by calling that function while it holds the engine's mutex.
 
     def ping(self) -> Request[None]:
         return Request("ping", lambda: None, _same)

@@ -71,8 +71,8 @@ class MemoryState:
         self.tokens_us = tokens_us
         self.identity = f"memory:{os.urandom(8).hex()}"
         self.lock = threading.RLock()
-        # This counts the calls to the engine. An operation restarts if the count changes while it runs, which means
-        # that a signal handler has made a call.
+        # This counts the calls to the engine, to detect reentrant ones. If the count changes during an operation, a
+        # signal handler has interrupted it and used the engine, so the operation starts over.
         self.calls = 0
         self.queues: dict[str, ClaimQueue] = {}
         self.last_token = 0
@@ -99,14 +99,14 @@ class MemoryState:
             try:
                 reply = operate(change)
             except Misuse as error:
-                # Raise this error only after saving the queue, so that the expired entries that were
-                # removed from it stay removed.
+                # Do not raise the error yet. The queue must be saved first, because this update may already have
+                # removed expired entries from it.
                 reply = error
             after, token, buried = change.after, change.last_token, change.tombstones.get(claim_id)
             if self.calls != calls:
                 continue
-            # The assignments below contain no point at which Python runs a signal handler, so no handler can change the
-            # state after the check above.
+            # Python cannot run a signal handler between the following statements. So no handler can change the state
+            # between the check above and these updates.
             self.last_token = token
             if buried is not None:
                 self.tombstones[key] = buried

@@ -85,11 +85,12 @@ _this_thread = threading.local()
 
 
 class LeaseLife:
-    """Delivers the events of one lease to the hooks.
+    """A dispatcher that delivers the events of one lease, such as "held" and "released", to the user's
+    hooks (monitoring callbacks).
 
-    Several threads may report events at the same time, or report one event twice. The hooks still get each event once
-    and in a consistent order. While one thread runs the hooks, other threads only queue their events for it and do not
-    wait.
+    Several threads may report events at the same time, or report one event twice. The hooks still get each
+    event once and in a consistent order. While one thread runs the hooks, other threads queue their events for
+    it to deliver, and do not wait.
     """
 
     __slots__ = ("_delivering", "_engine", "_hooks", "_id", "_is_over", "_now", "_reported", "_since", "_steps")
@@ -108,16 +109,17 @@ class LeaseLife:
         self._delivering = threading.Lock()
 
     def step(self, kind: str, turnstile: Turnstile, claim: Claim, token: int, why: str = "") -> None:
-        """Report an event in the life of this lease, of a ``kind`` such as "held" or "released", to the client's
-        hooks (monitoring callbacks).
+        """Report an event of this lease to the client's monitoring hooks. ``kind`` names the event,
+        such as "held" or "released".
 
-        If another thread is running the hooks at the moment, that thread delivers this event, too.
+        If another thread is already delivering this lease's events, the event is queued for that thread to deliver.
         """
         self._steps.append((kind, turnstile, claim, token, why))
         postponed: deque[LeaseLife] | None = getattr(_this_thread, "postponed", None)
         if postponed is not None:
-            # This thread is already running a hook (a monitoring callback), which has caused this event or was
-            # interrupted by a signal handler. The hook may hold locks, so report this event only after it has returned.
+            # This call is nested in a hook (a monitoring callback) on the same thread: the hook itself
+            # caused this event, or a signal handler interrupted it. The hook may be holding locks, so
+            # postpone the event until it returns.
             postponed.append(self)
             return
         postponed = _this_thread.postponed = deque[LeaseLife]((self,))
@@ -152,14 +154,14 @@ class LeaseLife:
                 log.exception("a hook raised an error while handling the event %s of %s", kind, turnstile.address)
 
     def _next_kind(self, kind: str) -> str:
-        """Return which kind of event the hooks should receive when ``kind`` is reported for this lease, or '' to drop a
-        duplicate or out-of-order event.
+        """Check a lease event of the given ``kind`` against the lease's earlier events, and return the kind to pass to
+        the hooks (monitoring callbacks).
 
-        The result is usually ``kind`` itself, unless that contradicts earlier events. For example, "gave_up" becomes
-        "released" if the lease was held.
+        This is usually ``kind`` itself. It is '' for a duplicate or out-of-order event, which must be dropped. An event
+        that contradicts earlier ones is corrected: for example, "gave_up" becomes "released" if the lease was held.
         """
-        # Several threads report a lease's events, so an event can arrive twice or out of order. For example, "gave_up"
-        # can arrive when the lease is already held.
+        # Several threads report the events of one lease, so an event can arrive twice or out of order. For example,
+        # "gave_up" (the client stopped waiting for the lock) can arrive after "held".
         held = "held" in self._reported
         if self._is_over:
             return ""

@@ -22,7 +22,9 @@ class PrometheusSeries(NamedTuple):
 
 
 class Prometheus:
-    """The hook that counts events of leases in Prometheus metrics."""
+    """A monitoring hook that exports Prometheus metrics about leases, such as how many are held and how
+    long clients wait for them.
+    """
 
     def __init__(self, registry: CollectorRegistry | None, label: Label | None) -> None:
         self._keys = SeriesKeys(label)
@@ -86,9 +88,10 @@ class Prometheus:
             series.held.dec()
 
     def _make(self, key: Key) -> PrometheusSeries:
-        """Create the metrics for one set of label values.
+        """Create the Prometheus time series for ``key``, a tuple of label values.
 
-        All kinds of events start at 0 instead of being absent, so that the first lost lease shows as an increase.
+        The counter for each kind of event is created at 0 right away. Otherwise Prometheus would not see the first
+        event, such as a lost lease, as an increase.
         """
         series = self._series[key] = PrometheusSeries(
             {kind: self._events.labels(*key, kind) for kind in KINDS},

@@ -35,7 +35,9 @@ class SeriesKeys:
         self._labels: set[str] = set()
 
     def __call__(self, event: Event) -> Key:
-        """Return an event's labels: the engine, the kind of lock, and the user's label."""
+        """Return the metric labels for a lock event: the backend's name, the kind of lock, and a custom label if
+        the user has configured one.
+        """
         turnstile = event.turnstile
         if self._label is None:
             return event.engine, turnstile.kind

@@ -82,7 +82,8 @@ def locked(
     options: LockOptions = {"timeout_s": 0.0 if timeout_s is None and on_busy != "wait" else timeout_s}
     if ttl_s is not None:
         options["ttl_s"] = ttl_s
-    # This unused lock makes a bad name or option raise its error here, and not at the first task.
+    # Create a lock object only to validate the name and options, so that a mistake is reported now rather
+    # than when the first task runs.
     client.lock(name, **options)
 
     def decorate(function: Callable[P, R]) -> Callable[P, R | None]:
@@ -186,7 +187,8 @@ def _left_by_dead_worker(client: Client, name: str, task_id: str) -> float:
         return 0.0
     session = client.session
     found = drive(session.call(session.engine.look(Turnstile("lock", name, 1))))
-    # The worker that holds the lock may in fact be alive, in which case it renews the lease before this time is up.
+    # The result is the time left on the holder's lease. If that worker is in fact alive, it renews the lease and
+    # holds the lock for longer.
     return max((claim.remaining_s for claim in found.admitted if claim.payload == task_id.encode()), default=0.0)
 
 

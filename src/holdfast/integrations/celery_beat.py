@@ -142,8 +142,8 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         self._written = {name: (count, at) for name, (count, at) in json.loads(cell.value or b"{}").items()}
         for name, (count, at) in self._written.items():
             entry = self.schedule.get(name)
-            # Adopt the stored run count and time, unless this process's own count is higher. That means it sent the
-            # task but failed to record it.
+            # Take over the run count and last run time that the previous leader stored. Skip this if the local count is
+            # higher, which means that this process sent the task but failed to store that fact.
             if entry is not None and count >= entry.total_run_count:
                 entry.total_run_count, entry.last_run_at = (
                     count,
@@ -153,8 +153,8 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         self._leadership, self._cell = leadership, cell
         if leadership.can_hand_over:
             leadership.on_hand_over(self._on_hand_over)
-        # Store the schedule at once, so that the next leader also counts the interval of a newly added
-        # periodic task from this moment.
+        # Store the schedule at once, in case it has a newly added periodic task. Otherwise the next leader would not
+        # know when that task's first interval began.
         self._write()
         log.info("Celery beat leads %s now, and sends its tasks (token %d)", self._election.name, leadership.token)
 

@@ -46,7 +46,8 @@ def lifespan(target: Any = None, **options: Any) -> Lifespan:
             yield {**state, "db": db}
     """
     target = SecretUrl(target) if isinstance(target, str) else target
-    # This unused client makes a bad argument raise its error here, and not when the application starts.
+    # Create a client only to validate the arguments, so that a mistake is reported now rather than
+    # when the application starts.
     aio.connect(target, **options)
 
     @asynccontextmanager

@@ -42,7 +42,7 @@ class CapturedStream:
         self.file = files.enter_context(tempfile.TemporaryFile("a+b", buffering=0))  # noqa: SIM115
         self.printed = 0
         self.entry = self.file.fileno()
-        self.pipe: IO[bytes] | None = None  # None if there is no pipe, or it has reached end of file
+        self.pipe: IO[bytes] | None = None  # the read end of the command's output pipe; None if absent or at EOF
         self._entry: IO[bytes] | None = None
         if os.name != "nt":  # Windows cannot poll pipes, and has no /dev/stdout
             reading, self.entry = os.pipe()
@@ -76,11 +76,13 @@ class CapturedStream:
         self.printed = copy(self.file, self.printed, None, target)
 
     def pass_on(self, target: int) -> None:
-        """Let ``cat`` copy all further output to ``target``, so that it also arrives after this process has ended."""
+        """Stop capturing this output stream, and start a background ``cat`` process that forwards the rest of it to the
+        file descriptor ``target``. That way the output still arrives after this process has exited.
+        """
         if self.pipe is not None:
             os.set_blocking(self.pipe.fileno(), True)
-            # The shell starts `cat` in the background and exits at once, so this process does
-            # not have to wait for `cat`.
+            # Start `cat` as a background job of a shell, to copy the pipe to `target`. The shell exits at once, so
+            # `subprocess.run` does not block until `cat` ends.
             code = "exec 3<&0; command -p cat <&3 2>/dev/null &"
             subprocess.run(["/bin/sh", "-c", code], stdin=self.pipe, stdout=target, check=False)
             self.pipe = None

@@ -44,9 +44,9 @@ FREE_BATCHES = 3
 PATIENCE_S = 60.0
 """How long one step may take before the demo fails."""
 
-# This shell script wraps each batch of the demo. $0 is the demo's folder, and $1 is the worker's number N.
-# While the file gate.N exists, the worker pauses after its first few batches. While slow.N exists, each
-# batch takes an extra second.
+# The demo's workers run each batch through this shell script, which lets the demo hold them back. $0 is the demo's
+# folder, and $1 is the worker's number N. While the file gate.N exists, the worker pauses after its first few batches.
+# While slow.N exists, each batch takes an extra second.
 COMMAND = """
 home=$0 me=$1 n=0; shift
 echo >> "$home/runs.$me"
@@ -253,9 +253,10 @@ class _Demo:
         return 0 if state is None else self.records.count(state).done
 
     def _all_at_work(self) -> bool:
-        """Return whether the demo can now kill one worker and pause another.
+        """Return whether the demo job is ready for its faults: killing one worker and pausing another.
 
-        Both must be running a command, all workers must have joined the job, and all files must be published.
+        It is ready once those two workers are running a command, all workers have joined, and all input files
+        have been added to the job.
         """
         state = self.records.state()
         return (
@@ -293,8 +294,8 @@ class _Demo:
         return process | (json.loads(printed) if printed else {})
 
     def _spoil(self) -> None:
-        """Overwrite one of the demo's recorded results with a wrong digest, to show that the
-        demo's final checks detect it.
+        """Corrupt one of the file digests that the demo's workers have stored, to show that the demo's final
+        check detects a wrong result.
         """
         # Only a process that owns a partition of the job may write that partition's results, so join
         # the job as a worker first.

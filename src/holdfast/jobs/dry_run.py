@@ -37,8 +37,10 @@ def planned_commands(
 def _planned_items(
     records: JobRecords, command: JobCommand, settings: JobSettings, given: JobInput
 ) -> Iterator[Iterable[JobItem]]:
-    """Yield the input items that a job still has to process, in groups, for ``--dry-run``. One run of the job's command
-    may only be given items from the same group.
+    """Yield the input items that a batch job has yet to process, for ``--dry-run``.
+
+    The items are yielded in groups. Items of one group may be passed to the job's command together, but items
+    of different groups may not.
     """
     state = records.state()
     job = None if state is None else records.count(state)

@@ -10,8 +10,10 @@ from .state import JobState
 
 
 class ItemAction(Enum):
-    """The decision about an input item that may have failed in an earlier run of the batch job: run it, wait until all
-    input is known, or leave it out.
+    """What to do with an input item that may have failed in an earlier run of a batch job.
+
+    The item is either run, held back until the whole new input is known, or left out because that
+    input no longer contains it.
     """
 
     RUN = 1
@@ -31,30 +33,34 @@ class EarlierFailures:
         self._unlisted: frozenset[str] | None = None
 
     def load(self, notes: JobNotes) -> None:
-        """Keep ``notes``, a batch job's stored record of the items that failed in earlier runs. This is called when
-        this process joins the job.
+        """Remember which items failed in earlier runs of a batch job, as listed in the job's stored ``notes``.
+
+        This is called when this process joins the job.
         """
         self._notes = notes
 
     @property
     def are_decided(self) -> bool:
-        """Whether it is settled which of the items that failed in an earlier run of the job will be run again. This is
-        True after `decide`, until `wait` is called.
+        """Whether it has been decided which previously failed items of the batch job to run again.
+
+        Calling `decide` makes this True, and calling `wait` makes it False again.
         """
         return self._unlisted is not None
 
     def wait(self) -> None:
-        """Hold back the items that failed in an earlier run until `decide` is called, because a process is
-        still adding input to the job.
+        """Postpone the decision whether to rerun the items that failed in an earlier run of the batch job. They are not
+        run until `decide` is called.
+
+        This is used while a process is still adding input to the job.
         """
         self._unlisted = None
 
     def decide(self, notes: JobNotes, state: JobState) -> None:
-        """Work out which items that failed in an earlier run of the job are no longer in its
-        input, and so are not run again.
+        """Decide which previously failed items of a batch job will not be retried: those that are missing from
+        the input of the current run.
 
-        Call this once all processes have finished adding their input. ``notes`` is the job's
-        stored record of failed items.
+        Call this once all processes have finished adding their input. ``notes`` is the job's stored record of failed
+        items, and ``state`` identifies the current run.
         """
         self._unlisted = notes.left_out(state)
 

@@ -50,7 +50,9 @@ class JobItem(NamedTuple):
         return self.line.decode(errors="surrogateescape")
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the item's input line and its occurrence number (which tells equal lines apart), for JSON output."""
+        """Return this job item as a dict for JSON output. It contains the item's input line, and an ``occurrence``
+        number that tells identical lines apart.
+        """
         return {"item": self.text, "occurrence": self.occurrence}
 
 
@@ -94,8 +96,8 @@ class InputFingerprint(NamedTuple):
     digest: int = 0
 
     def plus(self, ids: Iterable[bytes]) -> InputFingerprint:
-        """Return the fingerprint (item count and digest) that results from adding the items
-        with these ids to this one.
+        """Return a new fingerprint (item count and digest) that covers the items of this fingerprint plus the
+        items with the given ``ids``.
         """
         items, digest = self
         for id in ids:

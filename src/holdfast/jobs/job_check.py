@@ -44,7 +44,7 @@ class JobCheck:
         self._wake = wake
         self._is_interrupted = is_interrupted
         self._tell = tell
-        # This is the job's shared state as it was last read while checking for items to run.
+        # This is the most recent copy of the batch job's state that this object has read from the server.
         self._seen: JobState | None = None
 
     def has_work(self) -> bool:
@@ -84,8 +84,8 @@ class JobCheck:
         return True
 
     def _has_items_back(self) -> bool:
-        """Return whether this process's input brings back any items that the batch job has skipped. An item is skipped
-        if it was missing from the input of an earlier run.
+        """Return whether this process's input contains an item that the batch job skipped earlier, because the item was
+        missing from the input at that time.
         """
         return self._given.is_complete and any(
             record["attempts"] == 0 and self._given.has(one.id) for one, record in dead_items(self._records)
@@ -102,7 +102,7 @@ class JobCheck:
             if not self._is_idle():
                 return True
             if self._summary.status != "nothing to do":
-                break  # Other processes have added items to the job, but have already run them.
+                break  # Stop waiting: the job did get new items, but other processes have already run them all.
         return False
 
     def report_finished(self, state: JobState, counters: JobCounters) -> None:

@@ -86,7 +86,9 @@ class JobInput:
 
     @contextlib.contextmanager
     def _writing(self) -> Generator[Callable[..., sqlite3.Cursor]]:
-        """Lock the file inside the ``with`` block, and make all changes in one transaction."""
+        """Run the ``with`` block as one transaction on the temporary SQLite file that buffers the job's input. Other
+        threads are locked out meanwhile. Yields the function that executes SQL.
+        """
         try:
             with self._changed:
                 self._db.execute("BEGIN")
@@ -183,7 +185,7 @@ class JobInput:
         return _as_items(rows)
 
     def in_order(self) -> Iterator[JobItem]:
-        """Return all items that this process was given for the job, in the order of its input."""
+        """Iterate over the batch job's items that this process has read from its input, in their original order."""
         rows = self._rows("SELECT id, line, occurrence FROM item ORDER BY position", ())
         return _as_items(rows)
 
@@ -231,7 +233,9 @@ class JobInput:
         return []
 
     def mark_published(self, items: Sequence[JobItem]) -> None:
-        """Record that this process or another has stored these items on the engine, so that `next_block` skips them."""
+        """Record that these input items have been uploaded to the job's shared storage, by this process or another.
+        `next_block` then no longer returns them for upload.
+        """
         ids = [(bytes.fromhex(one.id),) for one in items]
         with self._writing():
             self._db.executemany("INSERT OR IGNORE INTO known VALUES (?)", ids)
@@ -247,7 +251,7 @@ class JobInput:
 
 
 def _as_items(rows: Iterable[tuple[Any, ...]]) -> Iterator[JobItem]:
-    """Convert ``(id, input line, occurrence)`` rows to `JobItem` objects. The occurrence number
-    tells identical lines apart.
+    """Convert ``(id, input line, occurrence)`` rows to `JobItem` objects. ``occurrence`` numbers the repeats of a line
+    that appears more than once in the job's input.
     """
     return (JobItem(id.hex(), line, occurrence) for id, line, occurrence in rows)

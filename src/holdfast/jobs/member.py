@@ -72,8 +72,8 @@ class JobMember:
         self._error: BaseException | None = None
         self._printer = printer
         self._counters: JobCounters | None = None  # This is the job's progress as it was last read from the engine.
-        # The job's progress as last read while no process was adding items. Partitions that were finished at that point
-        # stay finished, and need not be read again.
+        # `_known` is the last reading of the job's progress that was taken while no process was adding items. A
+        # partition that was finished in that reading stays finished, so it need not be read again.
         self._known: JobCounters | None = None
         self._most_items = 0  # the largest number of items that the engine has reported for this job
         self._summary = JobSummary(records.job, "finished", member=owner)
@@ -84,9 +84,10 @@ class JobMember:
         self._check = JobCheck(records, command, settings, given, self._summary, self._wake, self._is_interrupted, tell)
 
     def interrupt(self, signum: int = signal.SIGINT) -> None:
-        """End the running commands with SIGTERM, and leave the job. A second call kills the commands.
+        """Stop working on the batch job, and send SIGTERM to the commands that this process is running for it. A second
+        call kills those commands.
 
-        A signal handler may call this.
+        This method is safe to call from a signal handler.
         """
         if self._signal:
             for command in list(self._partitions.commands):
@@ -171,15 +172,15 @@ class JobMember:
         state = self._partitions.state
         counters = self._records.count(state)
         if self._summary.status == "finished" and self._runner.is_unused and counters == before:
-            # The job was already finished when this process joined it. That is known only now, because the process read
-            # its input after joining, and found no new items in it.
+            # This process ran nothing and the job's counts did not change, so the job was already finished when it
+            # joined. It could not tell earlier, because it checked its input for new items only after joining.
             self._check.report_finished(state, counters)
         else:
             summarize(self._summary, self._records, state, counters)
 
     def _note_failures(self) -> None:
-        """Store which items have stopped the job since the last call, so that a later run can leave them out if its
-        input no longer has them.
+        """Save the ids of any new items whose failure has stopped the batch job. A later run can then skip these items
+        if they have been removed from its input.
         """
         failed = self._runner.stopped_by
         codes = {id: failed.pop(id) for id in list(failed)}
@@ -280,10 +281,11 @@ class JobMember:
         return None if is_over else counters
 
     def _judge_failures(self, publishing: bool) -> None:
-        """Decide which items that failed in an earlier run of the batch job should be run again.
+        """Decide which of the items that failed in an earlier run of the batch job to run again. Items that the user
+        has since removed from the input are skipped.
 
-        That depends on the new input, so the decision is postponed while any process is still adding items.
-        ``publishing`` says whether the engine lists any process that is doing so.
+        The decision needs the complete input, so it is postponed while any process is still adding items.
+        ``publishing`` says whether the server lists such a process.
         """
         earlier = self._runner.earlier
         if publishing or not self._publisher.is_done:
@@ -292,11 +294,11 @@ class JobMember:
             earlier.decide(self._records.notes(self._partitions.state), self._partitions.state)
 
     def _count(self, known: JobCounters | None) -> JobCounters:
-        """Read and return the job's progress counters, and reload those of this process's
-        partitions that are out of date.
+        """Read the batch job's progress counters from the server, and return them. Also reload any partition of this
+        process that the counters show to be out of date.
 
         A partition is out of date if items were added to it, or if the server has lost some of its records. ``known``
-        has earlier counters, whose finished partitions need not be read again, or is None.
+        is an earlier result of this method, or None. Partitions that it shows as finished are not read again.
         """
         done_here = {part: part.done for part in list(self._partitions.owned.values())}
         self._counters = counters = self._records.count(self._partitions.state, known)
@@ -315,8 +317,10 @@ class JobMember:
     # The following methods run when this process leaves the job.
 
     def _leave(self, threads: Sequence[threading.Thread], share: Share) -> None:
-        """Wait for the worker threads to finish their commands, then give up this process's partitions of the job. If
-        the process receives a signal such as SIGINT, the commands are stopped at once.
+        """Leave the batch job: wait for the worker ``threads`` to finish their commands, then give up ``share``, the
+        partitions of the job that this process owns.
+
+        If the process receives a signal such as SIGINT, the commands are stopped at once.
         """
         self._partitions.stop()
         if self._error is not None or self._summary.status == "finished":

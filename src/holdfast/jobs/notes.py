@@ -34,9 +34,11 @@ class JobNotes(NamedTuple):
 
     @staticmethod
     def load(data: bytes | None, state: JobState) -> JobNotes:
-        """Decode the stored `JobNotes` of a batch job, which record a digest of its command and its failed items.
+        """Decode ``data`` into a `JobNotes` object, which holds a digest of a batch job's command and
+        the items that have failed.
 
-        Return an empty `JobNotes` if ``data`` is empty, or was written before the job was last restarted from scratch.
+        Return an empty object if ``data`` is empty, or if the job's current ``state`` shows that the job was restarted
+        from scratch after ``data`` was written.
         """
         if data:
             fields = json.loads(data)
@@ -56,8 +58,8 @@ class JobNotes(NamedTuple):
         return json.dumps(self._asdict()).encode()
 
     def is_of_another(self, command: str) -> bool:
-        """Return whether the job is known to have been started with a different command than the caller's. ``command``
-        is the digest of the caller's command.
+        """Return whether the job was started with a different command than the one whose digest is ``command``. Return
+        False if the job's command is unknown.
         """
         return self.command not in ("", command)
 
@@ -68,18 +70,19 @@ class JobNotes(NamedTuple):
         return frozenset(self.unlisted or ()) if self.session == state.session else frozenset()
 
     def with_failures(self, codes: Mapping[str, int]) -> JobNotes:
-        """Return a copy of these job notes that also records the failed items that have stopped the job. ``codes`` maps
-        their ids to their exit codes.
+        """Return a copy of this record of a batch job, with more failed items added to it.
+
+        ``codes`` maps the id of each item whose failure stopped the job to the exit code of its command.
         """
         return self._replace(failed=dict(list({**self.failed, **codes}.items())[-MOST_IDS:]))
 
     def compared(self, session: int, dead: Iterable[str], is_wanted: Callable[[str], bool]) -> JobNotes:
-        """Compare a job's previously failed items with this process's input, and return an updated copy of this record.
-        Its ``unlisted`` has the ids of the failed items that are no longer in any process's input.
+        """Find the previously failed items of a batch job that are no longer in its input. Return a copy of this record
+        with their ids in ``unlisted``.
 
-        ``dead`` has the ids on the dead-letter list. ``is_wanted(id)`` returns whether this process still wants
-        that item. ``session`` identifies the current run of the job; an item that another process wants in the
-        same run stays in the job.
+        ``dead`` has the ids on the job's dead-letter list. ``is_wanted(id)`` returns whether this process still wants
+        to run that item. ``session`` identifies the current run of the job. An item counts as unlisted only if no
+        process in that run has wanted it.
         """
         if self.session == session and self.unlisted is not None:
             candidates = self.unlisted

@@ -32,8 +32,8 @@ WAITING = 1000
 class OwnedPartition:
     """The state of one partition of a batch job's items, while this process owns that partition.
 
-    Hold the lock of `OwnedPartitions` to use the attributes, or the methods that send no requests. The methods `load`,
-    `record`, `fail` and `hand_over` send requests to the engine, and use their own lock.
+    The methods `load`, `record`, `fail` and `hand_over` talk to the server, and do their own locking. For all other
+    methods and attributes, the caller must hold the lock of the `OwnedPartitions` object that contains this partition.
     """
 
     def __init__(self, records: JobRecords, partition: int, lease: Lease, owner: str) -> None:
@@ -41,7 +41,9 @@ class OwnedPartition:
         self.lease = lease
         self.active = 0  # how many threads run or load items of this partition
         self.loading = False
-        self.closing = False  # whether the partition is lost or handed over, so that no more items may start
+        # This is set once this process has lost the partition or is giving it up. No more of its
+        # items may be started then.
+        self.closing = False
         self.load_at = 0.0  # when to check the server for more items of this partition; infinity if none are left
         # How many blocks (stored groups of items) this partition had when it was last read from the engine.
         self.blocks = 0
@@ -72,8 +74,8 @@ class OwnedPartition:
 
     @property
     def is_open(self) -> bool:
-        """Whether the stored results of this partition are open for writing, so that outcomes of items can be recorded.
-        The first call of `load` opens them.
+        """Whether this process has opened the partition's stored results for writing. It does so in the first call of
+        `load`, and can record the outcomes of items only after that.
         """
         return self._opened is not None
 
@@ -156,8 +158,8 @@ class OwnedPartition:
                 self.inherited = self._counters.owner not in ("", self._owner)
             if self._counters.retrial != state.retrials:
                 if self._counters.failed:
-                    # Permanently failed items are to be retried, and any stored block of items may contain
-                    # some, so load all blocks again.
+                    # The user has asked to retry the items that failed permanently. Items are stored in blocks, and any
+                    # block may contain failed ones, so start loading from the first block again.
                     self._loaded = 0
                 self._counters = self._counters._replace(failed=0, retrial=state.retrials)
             published, items = read_block(self._records, state, self.partition, self._loaded + 1)
@@ -171,9 +173,10 @@ class OwnedPartition:
             return items
 
     def _without_outcome(self, items: Sequence[JobItem]) -> list[JobItem]:
-        """Return those of ``items``, the most recently loaded block of a job's input, that still have to be run.
+        """Return those of ``items`` that still have to be run. ``items`` is the block of the job's
+        input that was just loaded.
 
-        Items are left out if they are completed, on the dead-letter list, or already loaded into memory.
+        An item is left out if it is completed, is on the dead-letter list, or was already loaded earlier.
         """
         assert self._opened is not None
         mark = f"#{self._loaded}"
@@ -224,9 +227,10 @@ class OwnedPartition:
             self._settle([item], self._counters._replace(failed=self._counters.failed + 1), changes)
 
     def _settle(self, items: Sequence[JobItem], counters: PartitionCounters, changes: Sequence[Change]) -> None:
-        """Mark ``items`` as finished, by writing their results and the partition's progress counters to the server.
+        """Record on the server that a job's ``items`` are finished. Their results (``changes``) and the partition's
+        progress ``counters`` are saved in one write.
 
-        ``changes`` holds the results. If this method raises an error, the object must not be used again.
+        If this raises an error, this object must not be used again.
         """
         for one in items:
             left = self._left[one.block]
@@ -253,9 +257,10 @@ class OwnedPartition:
                 self._opened.put(self._counters._replace(owner="").dump())
 
     def _put(self, value: bytes, changes: Sequence[Change]) -> None:
-        """Write the outcomes of a job's items to the partition's record on the engine.
+        """Save the progress of this partition of a batch job on the server. ``value`` holds the partition's encoded
+        counters, and ``changes`` record the outcomes of individual items.
 
-        If the engine does not answer, retry until the lease on the partition ends.
+        If the server does not answer, retry until this process's lease on the partition ends.
         """
         while True:
             assert self._opened is not None, "items are loaded before their outcomes are recorded"

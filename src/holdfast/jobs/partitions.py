@@ -52,7 +52,7 @@ class OwnedPartitions:
         self.stopping = False
         self._records = records
         self._owner = owner
-        # This holds the subset of `owned` that may still have items to run, by partition number.
+        # This maps partition numbers to the partitions that this process owns and that may still have items to run.
         self._live: dict[int, OwnedPartition] = {}
         self._hurries = False
         self._changed = threading.Condition()
@@ -98,8 +98,8 @@ class OwnedPartitions:
             )
 
     def discard(self, part: OwnedPartition) -> None:
-        """Stop working on a partition of a job's items, because this process has lost the partition's lease or the
-        engine has lost its records.
+        """Stop working on ``part``, one partition of a batch job's items. This is called when this process has lost its
+        lease on the partition, or the server has lost the partition's data.
 
         If the lease is still held and the job is not stopping, the partition is loaded again after a short delay.
         """
@@ -146,8 +146,8 @@ class OwnedPartitions:
             while not self.stopping:
                 now = monotonic()
                 idle: list[int] = []
-                # Take items from the most recently acquired partitions first. The oldest are the first to be handed to
-                # other processes, and a hand-over has to wait for their running commands.
+                # Take items from the most recently acquired partitions first. The oldest partitions are the first to be
+                # given to other processes, and such a transfer has to wait until none of their items is still running.
                 low: OwnedPartition | None = None
                 for partition, part in reversed(self._live.items()):
                     if part.closing or part.lost:
@@ -180,9 +180,10 @@ class OwnedPartitions:
             self._changed.notify_all()
 
     def loaded(self, part: OwnedPartition, items: Sequence[JobItem] | None) -> None:
-        """Queue the work items that were fetched from the server for the job's partition ``part``.
+        """Handle the end of an attempt to fetch work items for ``part``, one partition of a batch job: queue the
+        fetched ``items`` to be run.
 
-        ``items`` is None if fetching them failed, in which case another attempt is scheduled.
+        If the attempt failed, ``items`` is None, and a retry is scheduled.
         """
         with self._changed:
             part.loading = False
@@ -191,9 +192,9 @@ class OwnedPartitions:
                 part.load_at = monotonic() + RELOAD_S
 
     def retry(self, part: OwnedPartition, items: Sequence[JobItem], tries: int, delay_s: float) -> None:
-        """Run failed items again after ``delay_s`` seconds, each in a command of its own.
+        """Schedule the failed ``items`` of the partition ``part`` to be retried after ``delay_s`` seconds.
 
-        ``tries`` is how often these items were tried before.
+        Each item is retried in a separate run of the job's command. ``tries`` is the number of attempts made so far.
         """
         with self._changed:
             for one in items:

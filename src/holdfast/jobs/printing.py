@@ -134,8 +134,8 @@ class OrderedPrinter(OutputPrinter):
             self._print(start, size)  # this process supplied no input, so there is no input order to preserve
             return
         if position is None or self._sizes[position] >= 0:
-            # This output cannot be printed in input order, so set it aside. Either its item came from another process's
-            # input, or the item ran a second time because its first completion was not recorded.
+            # This output has no place in the input order, so keep it to print at the end. Either the item came from
+            # another process's input, or it was run twice because its first completion was not recorded.
             self._others.append((start, size))
             return
         self._starts[position], self._sizes[position] = start, size

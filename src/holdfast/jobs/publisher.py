@@ -24,10 +24,11 @@ PAUSE_S = 0.25
 
 
 class InputPublisher:
-    """An uploader that stores one process's work items on the server, where all processes of the job can read them.
+    """An uploader that stores one process's input items for a batch job on the server, where all
+    processes of the job can read them.
 
-    ``is_done`` is True once all items are stored. ``retries_dead`` means that the user wants all permanently failed
-    items (dead letters) to be retried, even those that are not in this input.
+    ``is_done`` is True once all items are stored. If ``retries_dead`` is true, all items that have failed permanently
+    are to be retried, even those that are not in this process's input.
     """
 
     def __init__(self, records: JobRecords, given: JobInput, partitions: OwnedPartitions, retries_dead: bool) -> None:
@@ -51,10 +52,10 @@ class InputPublisher:
                 lease.release()
 
     def run(self, announced: contextlib.ExitStack) -> None:
-        """Upload all of this process's work items to the server, retrying after interruptions.
+        """Upload all of this process's input items for the batch job to the server, retrying after interruptions.
 
-        While the `ExitStack` ``announced`` is open, other processes are told that more items are coming. This method
-        closes it when it is finished.
+        ``announced`` is an `ExitStack` holding a lease that tells the job's other processes to expect more items. It is
+        closed when the upload ends.
         """
         partitions = self._partitions
         with announced:
@@ -75,8 +76,8 @@ class InputPublisher:
         return not self._partitions.stopping
 
     def _follow_input(self) -> None:
-        """Store input items on the engine as they are read, until the input ends or this
-        process stops working on the job.
+        """Upload a batch job's input items to the server while the input is still being read. Return when the input
+        ends, or when this process stops working on the job.
         """
         publisher = StreamPublisher(self._records, self._given)
         is_complete = False
@@ -85,8 +86,8 @@ class InputPublisher:
             self._repeat(lambda: publisher.publish(self._partitions.state, self._may_go_on, self._partitions.reload))
 
     def _compare_failures(self) -> None:
-        """Record which of the job's previously failed items are no longer in the input, because the
-        user has corrected the input.
+        """Compare the items that failed earlier in this batch job with the current input, and record which of them the
+        user has since removed from the input.
         """
         records, state = self._records, self._partitions.state
         dead = [one.id for one, _ in dead_items(records)] if self.had_dead else []
@@ -94,14 +95,15 @@ class InputPublisher:
             records.change_notes(state, lambda notes: notes.compared(state.session, dead, self._is_wanted))
 
     def _is_wanted(self, id: str) -> bool:
-        """Return whether the item ``id``, which failed in an earlier run of the job, should be run again: it is in this
-        process's input, or the user asked to retry all failed items.
+        """Return whether to retry the item ``id``, which failed in an earlier run of the batch job.
+
+        It is retried if it is in this process's input, or if the user asked to retry all failed items.
         """
         return self._retries_dead or self._given.has(id)
 
     def _repeat(self, request: Callable[[], None]) -> None:
-        """Call ``request``, and retry it for up to `OUTAGE_S` seconds if the engine does not answer or the
-        lease that it uses is lost.
+        """Call the function ``request``, and retry it for up to `OUTAGE_S` seconds if it fails because the server is
+        unreachable or a lock was lost.
         """
         until = monotonic() + OUTAGE_S
         while True:

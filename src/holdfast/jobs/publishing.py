@@ -54,15 +54,17 @@ class StreamPublisher:
     def __init__(self, records: JobRecords, given: JobInput) -> None:
         self._records = records
         self._given = given
-        # A partition's items are stored in numbered blocks. This maps each partition to the last block whose items have
-        # been marked as stored in `given`, this process's input.
+        # The server stores each partition's items in numbered blocks. This maps each partition to the last block that
+        # has been read back, in order to mark its items as already uploaded in this process's input (`given`).
         self._read: dict[int, int] = {}
 
     def publish(self, state: JobState, may_go_on: Callable[[], bool], on_published: Callable[[int], None]) -> None:
-        """Upload to the engine the input items that were read since the last call, so that all
-        processes of the job can run them.
+        """Upload the input items that were read since the last call, so that all processes of
+        the batch job can run them.
 
-        ``may_go_on``, ``on_published`` and the exceptions are the same as for the module-level function `publish`.
+        ``on_published(partition)`` is called after items were added to a partition. The upload stops early if
+        ``may_go_on()`` returns False. After `StaleToken`, `LeaseLost`, `Unavailable` or `OutcomeUnknown`, call
+        this again to upload the rest.
         """
         partitions = self._given.unpublished(state.partitions)
         lease = _lock(self._records, may_go_on) if partitions else None
@@ -75,17 +77,20 @@ class StreamPublisher:
                         on_published(partition)
 
     def _learn(self, state: JobState, partition: int, blocks: int) -> None:
-        """Read the blocks of items that other processes have stored for a partition meanwhile, up to the number
-        ``blocks``. Mark these items as published, so that this process does not store them again.
+        """Find out which of a batch job's items other processes have already uploaded to ``partition``, so that this
+        process does not upload them again.
+
+        Items are uploaded in numbered blocks, and ``blocks`` is how many there are now. Only blocks that this process
+        has not seen yet are read.
         """
         for number in range(self._read.get(partition, 0) + 1, blocks + 1):
             self._given.mark_published(read_block(self._records, state, partition, number)[1])
             self._read[partition] = number
 
     def _blocks(self, state: JobState, partition: int) -> Iterator[list[JobItem]]:
-        """Yield the blocks of input items that still have to be stored on the engine for one partition of the job.
+        """Yield, in blocks, the input items of a batch job that still have to be uploaded to ``partition``.
 
-        Each block is marked as stored when the caller asks for the next one.
+        The caller must upload each block before asking for the next one, because the block is then marked as uploaded.
         """
         while block := self._given.next_block(partition, state.partitions):
             yield block
@@ -110,10 +115,11 @@ def _lock(records: JobRecords, may_go_on: Callable[[], bool]) -> Lease | None:
 def read_block(
     records: JobRecords, state: JobState, partition: int, number: int
 ) -> tuple[PublishedInput, list[JobItem]]:
-    """Read one block of the items that are stored for a partition of a batch job. Return a summary of all the
-    partition's stored items, and the items of block ``number``.
+    """Read block ``number`` of a batch job's input items for one partition. Each partition stores its items
+    in blocks, numbered from 1.
 
-    Blocks are numbered from 1. If there is no such block, the list of items is empty.
+    Return a summary of the partition's whole input, and the list of items in the block. The list is empty
+    if there is no such block.
     """
     found = records.input_cell(state, partition).read([str(number)])
     data = found.entries.get(str(number))
@@ -121,10 +127,10 @@ def read_block(
 
 
 def _add(opened: OpenCell, missing: Iterator[list[JobItem]], may_go_on: Callable[[], bool]) -> bool:
-    """Upload the ``missing`` blocks of a batch job's input items, by appending them to ``opened``, the stored input of
-    one partition. Return whether any block was stored.
+    """Upload input items of a batch job to one partition, and return whether any were stored.
 
-    Stop early if ``may_go_on()`` returns False.
+    ``missing`` yields blocks of items that the server does not have yet. They are appended to ``opened``, the
+    partition's stored input. Stop early if ``may_go_on()`` returns False.
     """
     before = published = PublishedInput.load(opened.value)
     for block in missing:
@@ -139,8 +145,10 @@ def _add(opened: OpenCell, missing: Iterator[list[JobItem]], may_go_on: Callable
 def _differing(
     state: JobState, published: Mapping[int, PublishedInput] | Sequence[PublishedInput], given: JobInput
 ) -> Iterator[int]:
-    """Yield the numbers of the job's partitions in which this process's input (``given``) differs from the items
-    already stored on the engine (``published``). Partitions for which it has no items are skipped.
+    """Compare this process's input for a batch job (``given``) with the items already stored on the server
+    (``published``), and yield the number of each partition in which they differ.
+
+    Partitions for which ``given`` has no items are skipped.
     """
     for partition, fingerprint in enumerate(given.fingerprints(state.partitions)):
         if fingerprint.items and fingerprint != published[partition].fingerprint:

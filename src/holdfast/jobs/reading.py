@@ -52,7 +52,8 @@ def _own_stream(stream: IO[bytes]) -> BufferedIOBase:
     try:
         return io.BufferedReader(io.FileIO(os.dup(stream.fileno())), BLOCK_BYTES)
     except (OSError, AttributeError):
-        # A stream without a file descriptor is in memory, so it can be used directly.
+        # `stream` has no file descriptor to duplicate. It is then an in-memory stream, whose reads never block,
+        # so it can be used as it is.
         return cast(BufferedIOBase, stream)
 
 

@@ -68,12 +68,14 @@ class JobRecords:
         retry_dead: bool = False,
         command: str = "",
     ) -> tuple[JobState, Share]:
-        """Join the job as one of its worker processes, creating the job if it does not exist.
+        """Join the batch job as a worker process, creating the job if it does not exist. Return the job's state and
+        this process's share of the job's partitions.
 
-        Return the state of the job, and this process's share of the job's partitions. The callback ``join(state)`` does
-        the actual joining, and returns that share. With ``again``, a finished job that has no workers is started over.
-        ``command`` is a digest of this process's command, which is stored if the job begins with this call. Raises
-        `Misuse` if the job exists with a different number of ``partitions``.
+        The callback ``join(state)`` does the actual joining, and returns that share. With ``again``, a finished job
+        that has no workers is started over. ``command`` is a hash of the command that this process runs; it is stored
+        if this call starts the job.
+
+        Raises `Misuse` if the job exists with a different number of ``partitions``.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
@@ -114,10 +116,10 @@ class JobRecords:
             )
 
     def stop(self, session: int, why: str) -> None:
-        """Tell all processes that are working on the job to stop, and store the reason ``why``.
+        """Tell all processes that are working on the batch job to stop, and store the reason ``why``.
 
-        ``session`` is the job's session number as the caller knows it. It rises when a stopped or abandoned job is
-        resumed; if it has risen since, nothing is stopped.
+        ``session`` identifies the run of the job that the caller wants to stop. This number increases whenever a
+        stopped or abandoned job is resumed. If it is no longer current, nothing is stopped.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
@@ -127,16 +129,17 @@ class JobRecords:
                     opened.put(replace(state, stop=why).dump())
 
     def notes(self, state: JobState) -> JobNotes:
-        """Read the `JobNotes` of the job's current run. They contain a hash of the job's command, and any failed
-        items that stopped the job.
+        """Read the `JobNotes` of the batch job's current run: a hash of the command that it runs, and the input items
+        whose failure stopped the job, if any.
         """
         return JobNotes.load(self._job_cell().read([NOTES]).entries.get(NOTES), state)
 
     def change_notes(self, state: JobState, change: Callable[[JobNotes], JobNotes]) -> None:
-        """Update the job's stored `JobNotes`, which record a digest of its command and its failed items.
+        """Update the `JobNotes` stored with a batch job, which list its failed items and hold
+        a hash of its command line.
 
-        ``change`` takes the current notes and returns the new ones. Nothing happens if the job has been restarted from
-        scratch since ``state`` was read.
+        The function ``change`` takes the current `JobNotes` and returns the new ones. Nothing is changed if the job has
+        been restarted from scratch since ``state`` was read.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
@@ -180,8 +183,8 @@ class JobRecords:
             for generation, partitions in [(state.generation, state.partitions), *([state.old] if state.old else [])]:
                 self._delete_generation(generation, partitions)
             session = self.client.session
-            # The assignment of partitions to processes is stored under the address of the job's group of
-            # processes, so delete it there.
+            # Also delete the record of which process owns which of the job's partitions. It is stored under
+            # `group.address`, the name of the group that the job's processes join.
             group = member_turnstile(session.engine.capabilities, self._group_name, state.partitions, self.ttl_s)
             drive(session.call(session.engine.drop(group.address)))
             self._job_cell().drop()
@@ -205,10 +208,10 @@ class JobRecords:
     def published(
         self, state: JobState, partitions: Sequence[int] | None = None
     ) -> Iterator[tuple[int, PublishedInput]]:
-        """Return a (partition number, `PublishedInput`) pair for each partition, describing the
-        items stored in it so far.
+        """Read how much input has been uploaded to each partition of a batch job. Return pairs of a partition number
+        and a `PublishedInput`, which has the count and digest of that partition's items.
 
-        Only ``partitions`` are read, or all partitions if that is None.
+        ``state`` identifies the current run of the job. Only the given ``partitions`` are read, or all if that is None.
         """
         return ((p, PublishedInput.load(value)) for p, value in self._values(self._input_name, state, partitions))
 

@@ -25,12 +25,14 @@ TIMED_OUT = 124
 
 @dataclass(frozen=True)
 class CommandOutcome:
-    """The result of running a job's command once, for one or more items.
+    """The result of running a batch job's command once, for one or more input items.
 
-    ``code`` is the exit code. ``outputs`` contains the output for each item, if output was collected, and ``cut`` the
-    indexes of the outputs that were too long. ``stopped`` is True if holdfast ended the command because it was no
-    longer needed. ``note`` describes any problem that the exit code does not explain. A note together with exit code 0
-    means that the items are done, but their output is lost.
+    ``code`` is the exit code. ``outputs`` has the output for each item, if output was collected. ``cut``
+    has the indexes of the outputs that were too long. ``stopped`` is True if holdfast ended the command
+    because it was no longer needed.
+
+    ``note`` describes any problem that the exit code does not explain. If there is a note although the exit code is 0,
+    the items were processed but their output was lost.
     """
 
     code: int
@@ -195,6 +197,7 @@ def _send_signal(process: subprocess.Popen[bytes], signum: int) -> bool:
     if os.name != "nt":
         return send_to_group(process.pid, signum)
     if signum:
-        with contextlib.suppress(PermissionError):  # the process is already ending
+        # On Windows, `terminate` raises PermissionError if the process is already exiting.
+        with contextlib.suppress(PermissionError):
             process.terminate()
     return process.poll() is None

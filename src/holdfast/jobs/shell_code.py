@@ -40,12 +40,14 @@ OBSCURE = re.compile(
             # This matches shell syntax that is hard to analyse: backticks, here-documents, special
             # quotes, arithmetic and comments.
             r"`|<<|\$['\"\[]|\(\(|\\\{\}|(?:^|[\s;&|(])#",
-            # {} inside an array index or inside ${...}, where the shell may run an item as a command.
+            # This matches the placeholder {} inside an array index or inside ${...}. The shell might execute the text
+            # that is substituted there.
             r"\w\[[^]]*\{\}|\$\{[^}]*\{\}",
             rf"\[\[.*\s{COMPARISON}\s|\[\s+-v\b|\b(?:printf|test)\s+-v\b",
             r"\b(?:eval|trap|alias|source|let|declare|typeset|unset|ssh|rsh|su|watch|parallel|system|popen)\b",
             rf"\b(?:{SHELL}|script|flock|runuser)\b[^;|&\n]*\s-[a-zA-Z]*c\b|\b{SHELL}\s+<",
-            rf"\|\s*(?:sudo\s+)?(?:\S*/)?(?:{SHELL}|at|batch)\s*(?:[-;&|)\n<>]|$)",  # output piped into a shell
+            # This matches output that is piped into a shell, `at` or `batch`.
+            rf"\|\s*(?:sudo\s+)?(?:\S*/)?(?:{SHELL}|at|batch)\s*(?:[-;&|)\n<>]|$)",
         )
     ),
     re.DOTALL,
@@ -108,8 +110,8 @@ def _code(argv: Sequence[str]) -> tuple[str, int, bool] | None:
 
 
 def _remote_command(argv: Sequence[str], start: int) -> range:
-    """Return the indexes in ``argv`` of the ssh arguments that follow the host name. ssh joins these into the command
-    that the remote shell runs.
+    """Return the indexes of the items in ``argv`` that make up the remote command of an ssh call, that is, the
+    arguments after the host name. ``start`` is the index of ssh's first argument.
     """
     has_host, number = False, start
     while number < len(argv) and (argv[number].startswith("-") or not has_host):

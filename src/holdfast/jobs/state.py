@@ -73,8 +73,8 @@ class PartitionCounters(NamedTuple):
     def dead(self, retrials: int) -> int:
         """Return how many items in this partition of a batch job have failed permanently.
 
-        Users can have all such items retried, and ``retrials`` is how many times they have done so for this job.
-        Failures from before the latest retry do not count.
+        ``retrials`` is how many times the user has asked to retry all of the job's failed items. Failures from before
+        the latest such request are not counted.
         """
         return self.failed if self.retrial == retrials else 0
 
@@ -118,17 +118,17 @@ class JobCounters:
 
     @property
     def done(self) -> int:
-        """How many items are completed."""
+        """The number of completed items in the batch job, summed over all its partitions."""
         return sum(one.done for one in self.counters)
 
     @property
     def failed(self) -> int:
-        """How many items are on the dead-letter list."""
+        """The number of the job's items that have failed and are on its dead-letter list."""
         return sum(one.dead(self.retrials) for one in self.counters)
 
     @property
     def unfinished(self) -> list[int]:
-        """The partitions that still have items to run."""
+        """The numbers of the job's partitions that still have items to run."""
         return [partition for partition in range(len(self.counters)) if self.is_unfinished(partition)]
 
     def is_unfinished(self, partition: int) -> bool:

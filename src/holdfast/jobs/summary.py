@@ -17,10 +17,10 @@ def summarize(
     counters: JobCounters,
     is_given: Callable[[str], bool] | None = None,
 ) -> None:
-    """Fill in ``summary`` with the totals of the whole job, across all processes that worked on it.
+    """Fill in ``summary`` with the totals of the whole batch job, across all processes that worked on it.
 
-    Items on the dead-letter list do not count as failures if they are no longer in the input. ``is_given(id)`` says
-    whether an item is in the input. If it is None, that is looked up in the job's stored records.
+    A failed item that has since been removed from the input does not count as a failure. ``is_given(id)`` returns
+    whether an item is still in the input. If ``is_given`` is None, the job's stored ``records`` are consulted instead.
     """
     summary.items = counters.items
     summary.dead = counters.failed
@@ -35,7 +35,7 @@ def summarize(
             elif len(summary.failures) < LISTED:
                 summary.failures.append({**one.to_dict(), **record})
             elif is_given is None and not left_out:
-                # Stop early: the summary has no room for more failures, and no item was removed from the input, so the
-                # remaining items cannot change the count either.
+                # The summary's list of failures is full. The remaining items would matter only if some had been removed
+                # from the input, and none were, so stop here.
                 break
     summary.failed = counters.failed - unlisted + stopped_here

@@ -32,12 +32,11 @@ LEFT_OUT = "left out, since it failed before and the input no longer has it"
 
 
 class ItemRunner:
-    """The code that a process's worker threads run: it executes the job's command for each
-    item, and records the outcome.
+    """A runner that executes a batch job's command for each item, and records the outcome. All worker threads of a
+    process share one instance.
 
-    All worker threads share one instance. ``tell`` is called with a message if an item fails permanently, and
-    ``wake`` when the job's state has to be checked. If ``printer`` is None, the command writes directly to
-    this process's own output.
+    ``tell`` is called with a message if an item fails permanently. ``wake`` is called when the job's state needs to be
+    checked. If ``printer`` is None, the command writes directly to this process's own output.
     """
 
     def __init__(
@@ -53,7 +52,9 @@ class ItemRunner:
     ) -> None:
         self.is_unused = True  # stays True until the job's command is run for the first time
         self.earlier = EarlierFailures()
-        self.stopped_by: dict[str, int] = {}  # exit codes, by id, of items that stopped the job; not yet stored
+        # Maps the id of each item whose failure stopped the job to its exit code, until that
+        # has been saved on the server.
+        self.stopped_by: dict[str, int] = {}
         self._records = records
         self._command = command
         self._settings = settings
@@ -82,8 +83,9 @@ class ItemRunner:
     def _load(self, part: OwnedPartition) -> None:
         items: list[JobItem] | None = []
         try:
-            # Before the first load, check whether the job was stopped. The partition's previous owner may just have
-            # stopped it because an item failed, and that item would otherwise be loaded again.
+            # Before loading this partition's items for the first time, check whether the job has been stopped.
+            # The partition's previous owner may just have stopped the job because an item failed, and that item
+            # should not be loaded again.
             if part.is_open or not self._is_stopped():
                 items = part.load(self._partitions.state)
         except (StaleToken, LeaseLost):

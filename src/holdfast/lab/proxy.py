@@ -29,7 +29,7 @@ class ProxiedConnection:
         self.swallows = False
 
     def let_flow(self) -> None:
-        """Resume forwarding data in both directions."""
+        """Unblock this connection through the test proxy, so that data is forwarded in both directions again."""
         self.up.set()
         self.down.set()
 
@@ -44,7 +44,8 @@ class ProxiedConnection:
 
     async def upwards(self, reader: asyncio.StreamReader) -> None:
         """Forward data from the client to the server."""
-        # Requests that match a rule of the proxy are held back, or lose their replies.
+        # A test can tell the proxy to inject a fault for requests that contain certain bytes. The proxy then either
+        # holds such a request back, or forwards it and discards the reply.
         while data := await reader.read(65536):
             self.carries_signals = (
                 self.carries_signals or b"SUBSCRIBE" in data or b"etcdserverpb.Watch" in data or b"LISTEN " in data
@@ -94,8 +95,8 @@ def every(connection: ProxiedConnection) -> bool:
 
 
 def existing(connection: ProxiedConnection) -> bool:
-    """Return True, to select all currently open connections of the proxy for a fault. Unlike with `every`, later
-    connections are not affected.
+    """Return True for any connection. Use this as the filter when a fault should affect only the connections that are
+    open through the proxy now. To affect future connections too, use `every`.
     """
     return True
 

@@ -25,8 +25,10 @@ PACE_S = 0.01
 
 
 class LeaderCommandOutcome(NamedTuple):
-    """How one run of the leader's command ended: the reason, the exit code, and whether it exited by itself
-    rather than being stopped.
+    """The result of one run of the command that `holdfast lead` executes while it is the leader.
+
+    ``why`` says why the run ended, and ``code`` is its exit code. ``by_itself`` is False if
+    holdfast stopped the command.
     """
 
     why: str
@@ -210,8 +212,8 @@ class _LeaderProcess:
         return not running and not self._child.left_behind()
 
     def _next(self, ended: bool, now: float) -> float:
-        """Return the monotonic time at which the leader's child process has to be checked next. ``ended``
-        says whether it has exited.
+        """Return when to check next on the command that this process runs as the elected leader, as a monotonic time.
+        ``ended`` says whether the command has already exited.
         """
         if ended or self._killed:
             return now + PACE_S
@@ -232,7 +234,8 @@ class _LeaderProcess:
                 command.manager.tell(status=f"leading, token {self._term.token}, CMD pid {self._child.pid}: {value}")
 
     def _on_ready(self) -> None:
-        # Send this to the service manager every time, because READY=1 also tells it that a reload has finished.
+        # Forward READY=1 to the service manager (systemd) each time that the command sends it, not only the first time.
+        # The message also signals that a reload has finished.
         self._command.manager.tell("READY=1", serves=True)
         if self._ready:
             return

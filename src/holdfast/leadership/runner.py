@@ -33,10 +33,10 @@ DOUBLINGS = 10
 
 
 class LeaderRunner:
-    """Runs a command whenever this process leads the election ``name``.
+    """A supervisor that runs a command whenever this process is the leader of the election ``name``.
 
-    ``tell`` is called with a line of text for each event. Raises `Misuse` for options that make no sense, and
-    `Unsupported` for those that the engine does not have.
+    ``tell`` is called with a one-line message for the user about each event. The constructor raises `Misuse` for
+    invalid options, and `Unsupported` for options that the engine does not support.
     """
 
     def __init__(
@@ -148,9 +148,11 @@ class LeaderRunner:
         return LeadershipTerm(leadership, self._policy, self._signals, self._ttl_s)
 
     def _holds_off(self, term: LeadershipTerm) -> bool:
-        """If the previous leader died without resigning, wait ``hold_off_s`` seconds, since its command may still be
-        running. Return whether this process may start its command: it still leads, and was not asked to stop or
-        to hand over.
+        """Wait until it is safe to start the leader's command, and return whether this process may still start it.
+
+        The wait lasts ``hold_off_s`` seconds, and happens only if the previous leader died without resigning,
+        since its command may still be running. The result is False if this process no longer leads, or was
+        asked to stop or to hand over.
         """
         if self._policy.hold_off_s and term.silent:
             self._tell(f"{term.silent} led before and did not resign: holding off for {self._policy.hold_off_s:g} s")
@@ -160,8 +162,9 @@ class LeaderRunner:
 
     def _give_up(self, term: LeadershipTerm, *, silently: bool) -> None:
         lost = term.is_lost
-        # With ``silently``, the resignation is not recorded, so the next leader delays its command as it does after a
-        # crash. This is needed while the command of an earlier, crashed leader may still be running.
+        # After a leader has crashed, its command may still be running, so the next leader waits before it starts its
+        # own. If this process resigns during that wait, `silently` is true: the resignation is not recorded, so that
+        # the next leader also assumes a crash and waits.
         term.resign(silently=silently)
         self._tell(f"lost the lead of {self._name}" if lost else f"resigned from {self._name}")
 
@@ -191,8 +194,8 @@ class LeaderRunner:
         while True:
             ended = self._command.run(term)
             if self._policy.once and not self._signals.stopping:
-                # A command that this process stopped may exit with 0 although its work is not
-                # done, so report 1 in that case.
+                # If the command was stopped rather than ending by itself, it may exit with 0 although its work is
+                # unfinished. Return 1 instead of 0 in that case.
                 return ended.code if ended.by_itself else ended.code or 1
             if term.why_not():
                 return None

@@ -105,9 +105,10 @@ def _assignment(line: bytes) -> tuple[str, str]:
 
 
 class ServiceManager:
-    """A reporter of this process's status to its service manager (such as systemd), and to an optional state file.
+    """An object that reports this process's status to a service manager such as systemd, and optionally writes it
+    to a file for health probes.
 
-    It does nothing if there is neither a service manager nor a state file.
+    It does nothing if there is neither a service manager nor such a file.
     """
 
     def __init__(self, state: StateFile | None = None) -> None:

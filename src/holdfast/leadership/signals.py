@@ -80,7 +80,9 @@ class SignalHandler:
         return True
 
     def wait(self, until: float, files: Sequence[int] = ()) -> None:
-        """Sleep until a time, a signal, a call of `wake`, or until a file is readable."""
+        """Sleep until the monotonic time ``until``. Return early if a POSIX signal arrives, `wake` is called, or one of
+        the file descriptors in ``files`` becomes readable.
+        """
         left_s = min(max(0.0, until - monotonic()), LONGEST_S)
         ready, _, _ = select.select([self._reader, *files], [], [], left_s)
         if self._reader in ready:
@@ -90,7 +92,7 @@ class SignalHandler:
     def wake(self) -> None:
         """End the sleep in `wait`. May be called from any thread."""
         with contextlib.suppress(OSError):
-            # If the pipe is full or closed, `wait` does not sleep, so nothing is lost.
+            # Errors can be ignored: if the wake-up pipe is full or closed, `wait` returns at once anyway.
             os.write(self._writer, b"!")
 
     def _handle(self, signum: int, frame: object) -> None:
@@ -98,7 +100,7 @@ class SignalHandler:
         if signum in STOPPING:
             self.stopped_by = self.stopped_by or signum
             if self._interruptible:
-                # The exception is raised only once, because it must not interrupt the clean-up.
+                # Raise `StopRequested` only for the first signal, so that a second one cannot interrupt the clean-up.
                 self._interruptible = False
                 raise StopRequested
         elif signum in FORWARDED and self.forward is not None:

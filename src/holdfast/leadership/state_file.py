@@ -47,7 +47,7 @@ class StateFile:
         self._process = [os.getpid(), process_start(os.getpid()), process_space()]
         self._state = LeaderState()
         self._removed = False
-        self._lock = threading.Lock()  # two threads write the file
+        self._lock = threading.Lock()  # The state file is written from two threads, so this lock serializes the writes.
         try:
             self._write()
         except OSError as error:
@@ -65,7 +65,7 @@ class StateFile:
                 self._write()
 
     def remove(self) -> None:
-        """Delete the state file, and do not write it again."""
+        """Delete the file in which this process publishes its state for health probes, and stop updating it."""
         with self._lock, contextlib.suppress(OSError):
             self._removed = True
             os.unlink(self._path)
@@ -93,7 +93,8 @@ def probe(path: str, wanted: Wanted) -> tuple[bool, str]:
         raise Misuse(f"{path} was not written by `holdfast lead --state`") from None
     if has_ended:
         return False, f"`holdfast lead --state {path}` was killed; its last status was: {state.status}"
-    if not 0 <= silent_s < SILENT_S:  # a negative time means that the file was written before the machine started
+    if not 0 <= silent_s < SILENT_S:
+        # `silent_s` is negative if the file was written before the last reboot, which reset the monotonic clock.
         return False, f"no sign of life for {abs(silent_s):.0f} s; the last status was: {state.status}"
     if state.serves and wanted != "alive" and silent_s >= ttl_s + BEAT_S:
         return (

@@ -69,8 +69,8 @@ class LeadershipTerm:
         return self._leadership.remaining_s - self.margin_s
 
     def why_not(self) -> str:
-        """Return the reason why this leader must not run its command now, such as a lost lease. Return
-        an empty string if it may.
+        """Return the reason why this leader must not run the user's command now, such as "lost the lease". Return an
+        empty string if the command may run.
         """
         if self._signals.stopping:
             return self._signals.stopping
@@ -86,10 +86,10 @@ class LeadershipTerm:
         return ""
 
     def note(self, state: str, step: str, *, serves: bool = False) -> None:
-        """Publish the leader's ``state``, such as "running", so that other processes can see it.
+        """Publish this leader's ``state``, such as "running", so that other processes can see it.
 
-        Until the leader's command is ready, the text ``step`` is also appended to the stored history of this failover.
-        Pass ``serves=True`` once the command is ready.
+        ``step`` describes what the leader has just done. It is added to the election's history of leader changes, but
+        only until the supervised command is ready. Pass ``serves=True`` to report that it is ready.
         """
         self._leadership.note("" if self._serves else step, state=state)
         self._serves = self._serves or serves

@@ -56,11 +56,11 @@ def mix(value: int) -> int:
 
 
 def points_of(raw: bytes, start: int, stop: int) -> array[int]:
-    """Return the positions of a server's virtual nodes on a consistent hash ring, for the numbers
-    in ``range(start, stop)``.
+    """Return the positions of a server's virtual nodes on a consistent hash ring. ``raw`` is the server's name. Virtual
+    nodes are numbered, and those from ``start`` to ``stop - 1`` are included.
     """
-    # `raw` is the server's name as bytes. To get the position of virtual node i, append i to the name as four
-    # little-endian bytes, and hash the result with XXH64.
+    # `raw` is the server's name as bytes. The position of virtual node i is the XXH64 hash of that name followed by i,
+    # encoded as four little-endian bytes.
     return array("Q", (xxh64(raw + number.to_bytes(4, "little")) for number in range(start, stop)))
 
 
@@ -78,7 +78,8 @@ class Ring:
     __slots__ = ("guide", "owners", "points", "shift")
 
     def __init__(self, points: Iterable[int], owners: Iterable[int], names: Sequence[str | None]) -> None:
-        # Two nodes may have the same point. Sort these by name, so that the order of the nodes does not matter.
+        # Two nodes may hash to the same point on the ring. Break such ties by node name, so that the ring does not
+        # depend on the order in which the nodes were given.
         pairs = sorted(zip(points, owners, strict=True), key=lambda pair: (pair[0], names[pair[1]]))
         self._fill([point for point, _ in pairs], [owner for _, owner in pairs])
 
@@ -113,7 +114,9 @@ class Ring:
                 yield owner
 
     def changed(self, slot: int, added: Iterable[int], removed: Iterable[int], names: Sequence[str | None]) -> Self:
-        """Return a copy of this hash ring in which points were added and removed for one server."""
+        """Return a copy of this hash ring in which the server with the index ``slot`` has gained the points ``added``
+        and lost the points ``removed``.
+        """
         # `slot` is the index of the server that changes. `added` and `removed` are the ring points that it gains and
         # loses. `names` lists the names of all servers by index.
         points, owners = list(self.points), self.owners[:-1]
@@ -150,7 +153,8 @@ class Table:
     to find the node for a key.
     """
 
-    # `finder` maps a key's hash to an index into `names`, which gives the name of the key's node.
+    # To look up a key, `finder` turns the key's hash into an index. `names[index]` is then the name of the
+    # node that the key belongs to.
 
     __slots__ = ("finder", "hash", "names", "state")
 
@@ -158,7 +162,7 @@ class Table:
         _warn_once()
         self.finder = finder
         self.names = names
-        # Further data about the servers among which keys are distributed, such as their availability zones.
+        # `state` holds additional information about the nodes, such as their availability zones.
         self.state = state
         self.hash: Callable[[Key], int] = hash_key if hasher is None else lambda key: hasher(key_bytes(key))
 
@@ -191,9 +195,9 @@ class Lookup:
         return [names[slot] for slot in self._slots(table, keys)]  # type: ignore[misc]
 
     def locate_slots(self, keys: Iterable[Key]) -> memoryview:
-        """Return for each key the number of the node to which it belongs, as a buffer of unsigned 32-bit integers.
+        """Look up the node of each key, and return the nodes' numeric indexes (slots) instead of their names.
 
-        numpy can use the buffer without copying it.
+        The result is a buffer of unsigned 32-bit integers, which numpy can use without copying.
         """
         from array import array
 
@@ -207,7 +211,7 @@ class Lookup:
         return map(table.finder.find, map(table.hash, _each(keys)))
 
     def _first_but(self, key: Key, exclude: Iterable[str]) -> str:
-        """Return the node to which a key belongs if some nodes are excluded."""
+        """Return the node that ``key`` is assigned to when the nodes in ``exclude`` are skipped."""
         raise NotImplementedError
 
     def _refuse_empty(self) -> Exception:
@@ -218,12 +222,12 @@ class Lookup:
 def fill(
     size: int, at: array[int], steps: array[int], slots: array[int], shares: Sequence[float] | None
 ) -> array[int] | None:
-    """Return None, which tells the caller to compute the Maglev hashing table in Python.
+    """Return None, to tell the caller to fill the lookup table of Maglev hashing itself.
 
-    This is the fallback for a function of holdfast's C extension, which computes the table and returns it.
+    This stub is used when holdfast's C extension is not available. The C version computes the table and returns it.
     """
-    # For each node, `at` gives the table index at which its search for a free entry starts, and `steps` gives the
-    # stride by which it advances when an entry is taken.
+    # Only the C version uses the arguments. For each node, `at` is the table index at which the node starts to search
+    # for a free entry, and `steps` is the stride of that search.
     return None
 
 
@@ -232,7 +236,9 @@ def native(kind: str, *state: Any) -> Finder | None:
 
 
 def own_methods(cls: type) -> None:
-    """Do nothing. In the C version of this module, this gives ``cls`` faster versions of the key lookup methods."""
+    """Do nothing. This is the pure-Python stand-in for a function of the C extension, which gives the class ``cls``
+    faster methods for looking up a key's node.
+    """
 
 
 def _each(keys: Iterable[Key]) -> Iterable[Key]:

@@ -33,10 +33,10 @@ class AnchorBuckets:
     def __init__(self, capacity: int) -> None:
         # These one-letter names are those of the paper on AnchorHash.
         self._a = array("I", bytes(4 * capacity))
-        self._w = array("I", range(capacity))  # all buckets, those in use first
+        self._w = array("I", range(capacity))  # lists all buckets, with those in use before the removed ones
         self._l = array("I", self._w)  # the inverse of ``_w``: maps each bucket to its index there
         self._k = array("I", self._w)  # For each removed bucket, `_k` holds the bucket that took its place.
-        self.removed = array("I")  # the removed buckets, the latest last
+        self.removed = array("I")  # the buckets that have been removed, in the order of their removal
 
     def copy(self) -> AnchorBuckets:
         twin = object.__new__(AnchorBuckets)
@@ -165,8 +165,9 @@ class Anchor(Placement):
 
     @staticmethod
     def _used(gone: list[int], size: int) -> int:
-        # Return how many of the `size` node slots must be kept. `gone` lists the emptied slots in order of removal. As
-        # long as each removal emptied the last slot, that slot can be dropped without changing any lookup.
+        # Return how many of the `size` slots for nodes must be kept. `gone` lists the slots of removed nodes, in
+        # order of removal. If the first removals each took the last slot, those slots can be dropped without
+        # changing the result of any lookup.
         for slot in gone:
             if slot != size - 1:
                 break

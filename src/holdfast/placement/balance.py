@@ -33,10 +33,11 @@ class NodeLoad(NamedTuple):
 
 
 class Balance(NamedTuple):
-    """How evenly data is spread over nodes (servers).
+    """A report of how evenly data is spread over nodes (servers).
 
-    ``loads`` has the share of each node by its name. ``source`` says how the shares were found: ``exact`` by
-    calculation, from a ``sample`` of keys, or from the ``keys`` of the user.
+    ``loads`` maps each node's name to its share of the data. ``source`` says how the shares were determined:
+    ``exact`` if they were calculated, ``sample`` if they were estimated from sample keys, or ``keys`` if they were
+    counted from the user's own keys.
     """
 
     loads: dict[str, NodeLoad]

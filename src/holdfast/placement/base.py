@@ -64,7 +64,8 @@ class Placement(PlacementView):
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         """Return an object that finds the node for the hash of a key."""
-        # `names` has the names of the nodes by their numbers, and None for an unused number.
+        # Each node has a slot number. `names[slot]` is the name of the node in that slot, or
+        # None if the slot is unused.
         raise NotImplementedError
 
     def _next(self, names: tuple[str | None, ...], nodes: Mapping[str, Node], old: Table, change: SlotChange) -> Finder:
@@ -173,9 +174,9 @@ class Placement(PlacementView):
 
     @classmethod
     def from_dict(cls, data: Mapping[str, Any]) -> Self:
-        """Return a placement from the data that `to_dict` returned.
+        """Recreate a `Placement` (a mapping of keys to nodes) from the data that `to_dict` returned.
 
-        Raises `Misuse` if the data has a mistake, or was written by a newer release.
+        Raises `Misuse` if the data is invalid, or was written by a newer release of holdfast.
         """
         algorithm = algorithm_in(data)
         if algorithm != cls.algorithm:

@@ -50,14 +50,14 @@ class BoundedLoads:
         self._table: Table | None = None
         # Maps each node to its load limit, as a fraction of the total number of keys.
         self._bounds: dict[str, Fraction] = {}
-        # While the total number of keys is above this threshold, no node exceeds its load
-        # bound, so no keys have to move.
+        # A node's load limit shrinks as keys are removed. As long as the total number of keys stays above `_tight`, no
+        # node exceeds its limit, so no keys have to move.
         self._tight = -1
 
     @property
     def placement(self) -> Placement:
-        """The underlying consistent-hashing algorithm, such as a `HashRing`, which supplies the nodes
-        and their order for each key.
+        """The underlying consistent-hashing algorithm, such as a `HashRing`. It provides the nodes, and the order in
+        which they are tried for each key.
         """
         return self._placement
 
@@ -73,10 +73,10 @@ class BoundedLoads:
         return {name: math.ceil(keys * bound) for name, bound in self._bounds_of(self._placement).items()}
 
     def assign(self, keys: Iterable[Key]) -> dict[Key, str]:
-        """Distribute keys over the nodes, and return the node of each key.
+        """Distribute ``keys`` over the nodes (servers), and return a dict that maps each key to its node.
 
-        Pass all keys in one call, since the limits of the nodes depend on their number. The order of the keys does not
-        matter.
+        Pass all keys in one call, because the maximum number of keys per node is computed from the total number of
+        keys. Their order does not matter.
         """
         if isinstance(keys, str | bytes):
             raise Misuse(f"keys must be a collection of keys, not one key: write [{shown(keys)}]")
@@ -119,10 +119,10 @@ class BoundedLoads:
             return self._put(raw, key, placement, len(self._node_of) + 1)
 
     def release(self, key: Key) -> Moves:
-        """Forget a key, and return the other keys that have to move.
+        """Remove a key from the node to which it was assigned, and return the other keys that must move as a result.
 
-        The limit of each node depends on the total number of keys. So after a release, a node can be above its limit,
-        and some of its keys have to move.
+        Each node may hold only a certain share of all keys. Removing a key lowers the total, so a node can end up above
+        its limit and have to give up some keys.
         """
         raw = key_bytes(key)
         with self._writing:
@@ -133,11 +133,11 @@ class BoundedLoads:
             return self._settled(placement) if len(placement) and len(self) <= self._tight else {}
 
     def settle(self) -> Moves:
-        """Rebalance the placed keys after nodes were added or removed. Return the keys that moved,
-        with their old and new nodes.
+        """Rebalance the keys that were assigned with `place`, after nodes were added or removed. Return the keys that
+        moved, with their old and new nodes.
 
-        As few keys as possible move: those of removed nodes, and the most recently placed keys of nodes that
-        have more than their limit.
+        As few keys as possible are moved. A removed node loses all its keys, and a node that is over its load limit
+        loses the keys that it got last.
         """
         with self._writing:
             placement = self._current()
@@ -187,8 +187,8 @@ class BoundedLoads:
         table = placement._table  # pyright: ignore[reportPrivateUsage]
         if table is not self._table:
             self._table, self._bounds = table, self._bounds_of(placement)
-            # The nodes have changed, so any of them may now have too many keys. Setting `_tight` to the maximum forces
-            # a check for overloaded nodes (`_settled`), which then recomputes it.
+            # The nodes have changed, so any of them may now have too many keys. The check for overloaded nodes runs
+            # only while the number of keys is at most `_tight`, so set that to the maximum to force a check.
             self._tight = sys.maxsize
         return placement
 

@@ -52,7 +52,8 @@ class OccupiedSlots:
 
 
 class Choose(Placement):
-    """Assigns keys evenly to nodes without weights. Any node can be removed.
+    """A variant of jump consistent hashing in which any node can be removed. It spreads keys evenly,
+    and does not support weights.
 
     This algorithm needs little memory, and has no options. The order of the nodes matters: they get numbered slots in
     the order in which they are given, and a new node gets the first empty slot.

@@ -9,7 +9,9 @@ from .plan import Plan, Step
 
 
 def in_words(before: Placement, after: Placement, plan: Plan) -> str:
-    """Describe in one to three sentences which servers were added or removed, and how much data moves."""
+    """Summarize in a few sentences how the servers differ between the placements ``before`` and ``after``, and how much
+    data the rebalancing ``plan`` moves as a result.
+    """
     old, new = before.nodes, after.nodes
     came, gone = [name for name in new if name not in old], [name for name in old if name not in new]
     other = [name for name in new if name in old and new[name].weight != old[name].weight]
@@ -58,6 +60,6 @@ def loser(step: Step) -> str:
     """Return the name of the node that gives up data in ``step``, one step of a plan for moving
     data after a change of nodes.
     """
-    # If the step deletes a copy of the data, return the node that deletes it (`drop`). Otherwise return the node
+    # `step.drop`, if set, is the node that deletes its copy of the data in this step. If no node does, use the node
     # that the data is copied from.
     return step.source if step.drop is None else step.drop

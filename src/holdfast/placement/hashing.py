@@ -99,10 +99,12 @@ def _fnv1a_64(data: bytes) -> int:
 
 
 def hasher_of(name: str) -> Hasher | None:
-    """Return the hash function called ``name``. Return None for the default, XXH64, because the code that
-    looks up keys has it built in.
+    """Return the hash function called ``name``, or None if ``name`` is the default, XXH64.
+
+    None tells the caller to use its own built-in implementation of XXH64.
     """
-    # Raises `Misuse` for an unknown name, and `Unsupported` if a package is missing.
+    # Raises `Misuse` if `name` is not a known hash function, and `Unsupported` if the package that
+    # implements it is not installed.
     if name == DEFAULT_HASH:
         return None
     if name in ("md5", "sha1", "sha256", "blake2b"):

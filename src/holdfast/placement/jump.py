@@ -39,8 +39,8 @@ def walk(key_hash: int, slots: int) -> Iterator[int]:
     """Yield the indexes of all nodes in a key's order of preference: the first gets the key,
     the next ones its replicas.
     """
-    # `slots` is the number of nodes. Asking for more replicas of a key must not move the existing ones, so the first k
-    # nodes yielded depend only on the first k hashes derived from `key_hash`.
+    # `slots` is the number of nodes. The order is built up step by step, and its first k nodes depend only on the first
+    # k hashes derived from `key_hash`. That way, asking for more replicas of a key never moves the existing ones.
     inserted: dict[int, int] = {}
     begin, end = 0, min(4, slots)
     while begin < slots:

@@ -93,7 +93,9 @@ class Maglev(Placement):
 
 
 def _filled(size: int, order: list[str], slots: list[int], shares: list[float]) -> array[int]:
-    """Compute the lookup table of Maglev hashing."""
+    """Build and return a Maglev hashing lookup table with ``size`` entries, each of which identifies the node
+    for the keys that hash to it.
+    """
     # `order` lists the names of the nodes. For each of them, `slots` gives the number to store in the table, and
     # `shares` the node's relative share of the table's entries.
     at = array("I", [xxh64(name.encode(), 0) % size for name in order])

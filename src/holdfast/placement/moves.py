@@ -37,8 +37,8 @@ def check_pair(before: PlacementView, after: PlacementView, replicas: int) -> No
     """Raise `Misuse` if no data migration can be planned from ``before`` to ``after``, two placements
     (mappings of keys to nodes).
     """
-    # A move is refused if the two placements differ in anything but their nodes, for example
-    # in their hashing algorithms.
+    # Only the nodes may differ between `before` and `after`. A change of any other setting, such as the hashing
+    # algorithm, would move nearly every key.
     one, two = _rules(before), _rules(after)
     different = [f"{rule} is {one.get(rule)!r} before and {two.get(rule)!r} after" for rule in {**one, **two}
                  if one.get(rule) != two.get(rule)]  # fmt: skip
@@ -88,7 +88,7 @@ def range_moves(before: PlacementView, after: PlacementView, replicas: int) -> I
 
     Each item is ``(first hash, last hash, moves)``. ``replicas`` is the number of copies of each key.
     """
-    # The ranges are in ascending order.
+    # The hash ranges are yielded in ascending order.
     olds, news = before.arcs(min(replicas, len(before))), after.arcs(min(replicas, len(after)))
     zones = _zones(before, after)
     i = j = first = 0
@@ -111,7 +111,9 @@ def range_moves(before: PlacementView, after: PlacementView, replicas: int) -> I
 
 
 def _moves(old: Sequence[str], new: Sequence[str], zones: Mapping[str, str | None]) -> tuple[Move, ...]:
-    """Return the copy steps needed when the replicas of a key move from the nodes ``old`` to the nodes ``new``."""
+    """Return a `Move` for each node that needs a copy of a key, when the key's replicas change from the nodes ``old``
+    to the nodes ``new``. ``zones`` maps nodes to their availability zones.
+    """
     # Each node that gains the key copies it from a node that still keeps it after the change, in the same zone if
     # possible. If there is none, it copies from a node that loses the key. Such a node deletes the key only after the
     # last copy was made, because other nodes may still need it as their source.
@@ -138,7 +140,7 @@ def fair_copies(nodes: Mapping[str, Node], replicas: int = 1) -> dict[str, float
     """Return each node's fair share of the ``replicas`` copies of a key, according to its weight. A share is an average
     number of copies, between 0 and 1.
     """
-    # No node has more than one copy of a key.
+    # A node stores at most one copy of a key, so there cannot be more copies than nodes.
     left, weight = float(min(replicas, len(nodes))), sum(node.weight for node in nodes.values())
     fair: dict[str, float] = {}
     for name, node in sorted(nodes.items(), key=lambda item: (-item[1].weight, item[0])):

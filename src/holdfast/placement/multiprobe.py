@@ -59,7 +59,9 @@ class ProbePoints:
         return native("nearest", ring, len(self._probes))
 
     def walk(self, key_hash: int) -> Iterator[int]:
-        """Yield the numbers of all nodes in the order in which they get copies of a key."""
+        """Yield the numbers of all nodes in order of preference for the key with the hash ``key_hash``: first its
+        primary node, then the nodes for its replicas.
+        """
         points, size = self._places, len(self.points)
         # A key is hashed to several positions on the ring, called probes. For each probe, this heap holds the distance
         # to the next node's point, the probe's number, and the index of that point.
@@ -99,8 +101,8 @@ class MultiProbe(Placement):
 
     @property
     def probes(self) -> int:
-        """The number of ring positions that a lookup tries for each key. More spread keys
-        more evenly, but are slower.
+        """The number of positions on the hash ring that a lookup tries for each key. A higher number spreads the keys
+        more evenly, but makes lookups slower.
         """
         return self._probes
 

@@ -187,7 +187,8 @@ def _moving(steps: Iterable[Step]) -> Iterator[tuple[int, tuple[str, str] | None
     end = -1
     for step in steps:
         if isinstance(step, RangeStep) and step.first > end:
-            # A hash range has one step for each replica that moves. Only the first of these steps is drawn.
+            # If several replicas of a hash range move, the migration plan has a step for each of them. Draw the range
+            # only once, for the first of those steps.
             if step.first > end + 1:
                 yield step.first - 1, None
             yield step.last, (loser(step), step.target)
@@ -224,8 +225,8 @@ def _sliced(arcs: Sequence[tuple[int, Owner]]) -> Iterator[tuple[int, Owner]]:
             owed[owner] += min(last, end) - start + 1
             start = min(last, end) + 1
             index += last <= end
-        # Give this slice of the drawn ring to the owner whose drawn area is furthest below its true share, so that
-        # small shares show up, too.
+        # The ring is drawn in equal slices, each with a single owner. Give this slice to the owner whose drawn area is
+        # so far the furthest below its true share, so that small shares are visible too.
         owner = max(owed, key=owed.__getitem__)
         owed[owner] -= size
         yield end, owner

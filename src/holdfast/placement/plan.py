@@ -44,8 +44,10 @@ class Step:
 
     @property
     def size(self) -> int:
-        """The amount of data that this step moves to another node: the number of hashes in
-        its range, or of its keys.
+        """The amount of data that this step copies to another node.
+
+        For a step that copies a range of hashes, this is the length of the range. For a step that copies a list of
+        keys, it is the number of keys.
         """
         raise NotImplementedError
 
@@ -106,9 +108,9 @@ class Plan:
 
     @property
     def least(self) -> float:
-        """The smallest fraction of all stored data that any plan would have to move to give each node its new share.
+        """The minimum fraction of all stored data that has to move for each node to end up with its new share.
 
-        `moved`, the fraction that this plan moves, is higher if some nodes both receive and give away data.
+        This plan may move more than that (see `moved`), namely if some nodes both receive data and give data away.
         """
         gain: Counter[str] = Counter()
         for step in self.steps:
@@ -131,9 +133,9 @@ class Plan:
         return size / total if total else 0.0
 
     def covers(self, key: Key) -> bool:
-        """Return whether this plan copies the data of ``key``.
+        """Return whether this rebalancing plan copies ``key`` to another server.
 
-        A plan that was made for a list of keys copies no other keys.
+        If the plan was made for a given list of keys, the result is False for all other keys.
         """
         return bool(self.steps_for(key))
 
@@ -151,8 +153,8 @@ class Plan:
         return ranges[start:stop]
 
     def place(self, key: Key) -> int:
-        """Return a key's position in the hash space, which decides which steps of this
-        rebalancing plan copy the key.
+        """Return the hash of ``key``. This rebalancing plan uses it to look up the steps that
+        copy the key to other servers.
         """
         hasher = hasher_of(self.hash)
         return hash_key(key) if hasher is None else hasher(key_bytes(key))
@@ -284,7 +286,8 @@ def _key_steps(
         for key, move in moving:
             found[move].append(key)
     steps: list[KeyStep] = []
-    # Steps that delete nothing come first: their source may be a node that deletes the data in a later step.
+    # Each step copies keys, and may then delete them from a node. Put the steps that only copy first, so that no step
+    # reads from a node that has already deleted its keys.
     for move in sorted(found, key=lambda move: (move.drop is not None, move.source, move.target, move.drop)):
         ordered = sorted(found[move], key=key_bytes)
         for start in range(0, len(ordered), KEYS_A_STEP):

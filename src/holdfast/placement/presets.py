@@ -146,7 +146,7 @@ class EnvoyRing(_Circle):
 
     @property
     def min_size(self) -> int:
-        """The minimum number of points on the hash ring."""
+        """The configured minimum size of the hash ring, as a number of points (virtual nodes)."""
         return self._sizes[0]
 
     @property

@@ -115,7 +115,9 @@ class HashRing(Placement):
                 )
 
     def _node_points(self, name: str, start: int, stop: int) -> array[int]:
-        """Return the points of a node on the hash ring."""
+        """Return the positions on the hash ring of the virtual nodes of the server ``name``. Only those numbered from
+        ``start`` up to, but not including, ``stop`` are computed.
+        """
         raw, hasher = name.encode(), self._hasher
         if hasher is None:
             return points_of(raw, start, stop)

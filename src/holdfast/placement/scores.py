@@ -24,8 +24,8 @@ BITS = 47
 LINES = 10
 """The table divides the range from 1 to 2 into 2**LINES parts. Interpolation is at most 2e-7 too high."""
 _MASK = (1 << 64) - 1
-# This many bits are used to interpolate between two entries of the logarithm table. With more, the
-# products would overflow 64 bits.
+# `_REST` is the number of bits of precision for interpolating between two entries of the logarithm table. With more,
+# the multiplication would overflow 64 bits.
 _REST = BITS - LINES - 11
 
 
@@ -48,7 +48,7 @@ def log2_table() -> tuple[int, ...]:
 
 def minus_log2(value: int) -> int:
     """Return ``-log2(value / 2**64)`` as an integer, which is the same on all machines."""
-    # A higher value never gives a higher result.
+    # Although the logarithm is approximated, the result never increases as `value` increases.
     table = log2_table()
     value |= 1
     zeros = 64 - value.bit_length()
@@ -114,7 +114,9 @@ class Scores:
 def scores_of(
     names: tuple[str | None, ...], nodes: Mapping[str, Node], known: Mapping[str, int] = MappingProxyType({})
 ) -> Scores:
-    """Return an object that computes the score of each node for a key."""
+    """Return a `Scores` object for rendezvous hashing over ``nodes``. It gives each node a score for a key, and the key
+    goes to the node with the best score.
+    """
     # `names` lists the node names by slot number, with None for an unused slot. `known` maps node names to their
     # hashes, if these have been computed already.
     slots = {name: slot for slot, name in enumerate(names) if name is not None}

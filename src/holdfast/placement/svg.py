@@ -38,7 +38,10 @@ _NARROW, _WIDE = frozenset("iljtfrI.,:;'|!()[]-/ "), frozenset("mwMW@%—…")
 
 
 def _mixed(colour: str, with_: int, part: float) -> str:
-    """Darken or lighten a ``#rrggbb`` colour by mixing it with black (``with_`` is 0) or white (255)."""
+    """Darken or lighten a ``#rrggbb`` colour by mixing it with black (``with_=0``) or white (``with_=255``).
+
+    ``part`` is the fraction of black or white in the result.
+    """
     # `part` is the share of black or white.
     channels = (int(colour[index : index + 2], 16) for index in (1, 3, 5))
     return "#" + "".join(f"{round(channel * (1 - part) + with_ * part):02x}" for channel in channels)
@@ -71,7 +74,8 @@ def text_width(text: str, size: float = 13) -> float:
 
 def _cut(text: str, width: float, size: float, head: float) -> str:
     """Shorten ``text`` with an ellipsis until it fits into ``width`` when it is drawn at the font size ``size``."""
-    # `head` is the share of the remaining text that comes from the beginning: 1 cuts the end off, and 0 the beginning.
+    # `head` sets the position of the ellipsis, from 0 to 1. With 1, the start of the text is kept and the end is cut
+    # off. With 0, the end is kept.
     for length in range(len(text), 0, -1):
         first = round(length * head)
         shown = text if length == len(text) else f"{text[:first]}…{text[len(text) - length + first :]}"

@@ -27,7 +27,8 @@ class PlacementState:
     the zones that they are in.
     """
 
-    # `zones` is empty if no node has a zone.
+    # A zone is a group of nodes that may fail together, such as a rack. `zones` maps each node's name to its zone, and
+    # is empty if no node was given one.
 
     nodes: Mapping[str, Node]
     zones: Mapping[str, tuple[str, ...]]
@@ -62,13 +63,13 @@ class PlacementView(Lookup):
     _hash: str
 
     def get_nodes(self, key: Key, n: int, *, exclude: Iterable[str] = ()) -> list[str]:
-        """Return the ``n`` different nodes that have the copies of ``key``, the primary first.
+        """Return the ``n`` distinct nodes that store the replicas of ``key``, with the primary first.
 
-        A higher ``n`` only adds nodes at the end. The nodes are spread over as many zones as possible, and evenly. A
-        node without a zone counts as a zone of its own.
+        Increasing ``n`` only appends nodes to the list. The nodes are spread evenly over as many zones (such as data
+        centers) as possible. A node without a zone counts as a zone of its own.
 
-        ``exclude`` has the names of nodes that are down. Other nodes take their places, and the remaining nodes of the
-        key stay the same. Unknown names are ignored.
+        ``exclude`` names nodes to skip, such as those that are down. Other nodes take their places, and the key's
+        remaining nodes stay the same. Unknown names in ``exclude`` are ignored.
         """
         if not is_whole(n):
             raise Misuse(f"n must be a whole number (how many nodes to return for the key), not {shown(n)}")
@@ -138,7 +139,7 @@ class PlacementView(Lookup):
     def _refuse_empty(self) -> Misuse:
         return Misuse("there are no nodes: add_node first")
 
-    # The following properties and methods describe the placement's nodes.
+    # The following properties and methods give information about the nodes (servers) over which keys are distributed.
 
     @property
     def nodes(self) -> Mapping[str, Node]:
@@ -186,7 +187,8 @@ class PlacementView(Lookup):
         for index, node in enumerate(nodes.values()):
             if node.zone is not None:
                 zones[node.zone].append(index)
-        # A zone with a single node, or with all nodes, has no effect and is left out.
+        # Leave a zone out of the fingerprint if it contains only one node, or all nodes. Such a zone does not
+        # affect where keys are placed.
         zone_numbers = {
             index: first + 1
             for first, *others in zones.values()

@@ -42,5 +42,5 @@ def _first_line(path: str) -> str:
     try:
         with open(path, "rb") as file:
             return file.readline(200).decode(errors="replace").removesuffix("\n")
-    except OSError:  # some programs may be run, but not read
+    except OSError:  # A program file can be executable without being readable.
         return ""

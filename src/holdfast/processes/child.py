@@ -26,9 +26,11 @@ PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36
 class ChildProcess:
     """A command that runs as a child process.
 
-    Without a terminal, the child gets a process group of its own, so that everything it started can be ended. At a
-    terminal it stays in the group of this process, which job control (reading input, Ctrl-Z) needs. On Linux the kernel
-    sends ``orphan_signal`` to the child if this process is killed.
+    If there is no terminal, the child gets its own process group, so that it can be terminated together with
+    everything it starts. If there is a terminal, the child stays in this process's group, so that it can
+    read input and Ctrl-Z works.
+
+    On Linux, the kernel sends ``orphan_signal`` to the child if this process is killed.
     """
 
     def __init__(

@@ -18,8 +18,8 @@ def environment_for_command() -> dict[str, str]:
     other encodings as binary data.
     """
     environment = {**os.environ}
-    # When Python replaces the C locale at startup, it sets LC_CTYPE to one of these values. It does so
-    # only if LC_ALL is not set.
+    # If Python starts in the C locale and LC_ALL is not set, it sets LC_CTYPE to one of the following values
+    # (PEP 538). Undo that change.
     if environment.get("LC_CTYPE") in ("C.UTF-8", "C.utf8", "UTF-8") and not environment.get("LC_ALL"):
         first = _first_ctype()
         if first is None:

@@ -55,7 +55,8 @@ def run(
     if not 0 <= grace_s < math.inf:
         raise Misuse(f"grace_s must be 0 seconds or more and finite, not {grace_s!r}")
     lock = RunLock(client, name, tell, holders=holders, ttl_s=ttl_s)
-    # Until the engine has answered, a signal can end this process at once, since there is nothing to release.
+    # Check that the server answers before installing the signal handlers. Until then no lock is held, so a signal
+    # may simply kill this process.
     client.ping()
     with _Signals() as signals:
         lease, token = lock.acquire(timeout_s)
@@ -74,10 +75,11 @@ def run(
 
 
 class _Signals:
-    """Handles signals to this process.
+    """The POSIX signal handlers of a process that acquires a lock and then runs a command under it.
 
-    While this process waits for the lock, a signal ends it. Later, signals are passed on to the command. Signals that
-    were ignored when this process started (nohup, a shell's ``&``) stay ignored, also for the command.
+    While the process is waiting for the lock, a signal terminates it. After that, signals are forwarded to the
+    command. Signals that were already ignored at startup, as under nohup or a shell's ``&``, stay ignored by both
+    the process and the command.
     """
 
     def __init__(self) -> None:
@@ -88,7 +90,8 @@ class _Signals:
         # OS signals received while the child process was starting, to forward later.
         self._pending: list[int] | None = None
         self._ended_by: int | None = None
-        # From this time on, a second signal ends the process at once, without waiting for it to leave the lock's queue.
+        # The first signal starts a clean exit, in which the process leaves the lock's queue. A further signal after
+        # this time ends the process immediately.
         self._insist_at = math.inf
         self._handling = contextlib.ExitStack()
 
@@ -99,8 +102,8 @@ class _Signals:
         """
         self._pending = []
         if self._ended_by is not None:
-            # The signal handler has already tried to exit, but Python ignores its exception if
-            # it ran inside a finalizer.
+            # A signal arrived earlier, and its handler tried to exit. Python ignores the handler's SystemExit if it is
+            # raised inside a finalizer, so exit here instead.
             sys.exit(128 + self._ended_by)
 
     def forward_to(self, child: ChildProcess) -> None:

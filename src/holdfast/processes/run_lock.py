@@ -44,12 +44,12 @@ class RunLock:
     """The lock that ``holdfast run`` holds while it runs a command. Up to ``holders`` commands can hold it at a
     time; None means no limit.
 
-    It consists of two locks. ``lock:NAME`` is the exclusive lock that programs get from `Client.lock`, and all fencing
-    tokens come from it. ``shared:NAME`` can have several holders.
+    It is built from two locks. ``lock:NAME`` is the ordinary exclusive lock that `Client.lock` returns, and it supplies
+    all fencing tokens. ``shared:NAME`` can have several holders.
 
-    A command that runs alongside others holds ``shared:NAME``, and takes ``lock:NAME`` only while it acquires that. A
-    command that runs alone keeps ``lock:NAME``, and waits for the current holders of ``shared:NAME`` to finish. So no
-    later command can overtake it.
+    A command that may run alongside others briefly takes ``lock:NAME``, acquires ``shared:NAME``, and releases
+    ``lock:NAME`` again. A command that must run alone keeps ``lock:NAME`` while it waits for the holders of
+    ``shared:NAME`` to finish, so no later command can overtake it.
 
     ``tell`` is called with a message for the user if this command has to wait.
     """
@@ -98,8 +98,9 @@ class RunLock:
         """
         share = self._share
         if share is not None and monotonic() >= until and self._claims(share.turnstile):
-            # Others hold the lock in shared mode, and there is no time left to wait for them. Fail without acquiring
-            # the lock even briefly, since that could make another non-waiting command fail too.
+            # Other commands hold the lock in shared mode, and the timeout has run out. Fail now instead of first
+            # taking the exclusive lock. Holding it even briefly could cause another command that does not wait
+            # for the lock to fail as well.
             raise self._not_acquired()
         lease = self._take(self._lock, until)
         try:
@@ -112,10 +113,11 @@ class RunLock:
         return HeldLock(lease, lease.token) if lease.is_held else None
 
     def _join(self, until: float) -> HeldLock | None:
-        """Acquire the lock in shared mode, waiting at most until the time ``until``.
+        """Acquire the lock of ``holdfast run`` in shared mode, waiting at most until the time ``until``.
 
-        The exclusive lock is taken first, and released once the shared one is held. Return None if the exclusive lock
-        was lost in between, since another command may then have exclusive access.
+        This uses two underlying locks: it acquires an exclusive one, then a shared one, and then releases the
+        exclusive one. Return None if the exclusive lock was lost midway, because another command may then be
+        running with exclusive access.
         """
         assert self._share is not None
         lease = self._take(self._lock, until)
@@ -160,16 +162,16 @@ class RunLock:
             return False
         token, host = os.environ.get("HOLDFAST_TOKEN"), socket.gethostname()
         owners = {claim.owner for claim in self._claims(turnstile) if claim.admitted and str(claim.token) == token}
-        # Also check that the holder is an ancestor of this process, because `holdfast lead` sets the same environment
-        # variables, possibly to the same values.
+        # The environment variables alone are no proof, because `holdfast lead` sets them too, possibly to the same
+        # values. So also check that the lock's holder is an ancestor of this process.
         return not owners.isdisjoint(f"{host}:{pid}" for pid in ancestors())
 
     def _others_join(self) -> bool:
-        """Return whether the lock is only briefly busy, because other commands are in the middle of
+        """Return whether the lock is about to become available, because it is taken only by commands that are
         acquiring it in shared mode.
 
-        Such a command holds the exclusive lock just until it has obtained shared access. The result is False if any of
-        them has to wait for that access.
+        To get shared access, a command briefly takes the exclusive lock, acquires a second, shared lock, and then
+        releases the exclusive one. The result is False if any command is waiting for the shared lock.
         """
         assert self._share is not None
         return all(claim.payload == JOINING for claim in self._claims(self._lock.turnstile)) and all(

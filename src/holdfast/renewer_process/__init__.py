@@ -27,10 +27,13 @@ not renewed any more."""
 def helper_for(
     renewer: RenewerKind, target: Any, namespace: str, engine: Engine, hang_s: float
 ) -> Callable[[], RenewalHelper] | None:
-    """Return a function that creates a helper process to renew a client's leases, if ``renewer`` is "process".
+    """Return a factory for the helper process that renews a client's leases, or None if no helper is wanted.
 
-    Return None if ``renewer`` is "here", which means that the client renews its leases only in its own process. Raises
-    `Misuse` for invalid arguments, and `Unsupported` if the engine does not let another process renew leases.
+    ``renewer`` is "process" to use a helper, or "here" to renew leases only in the client's own process. If the
+    client's process hangs, the helper keeps renewing for ``hang_s`` seconds.
+
+    Raises `Misuse` for invalid arguments, and `Unsupported` if the lock backend ``engine`` does not let
+    another process renew leases.
     """
     if renewer not in get_args(RenewerKind):
         raise Misuse(

@@ -168,7 +168,7 @@ def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     settings: dict[str, Any] = json.loads(sys.stdin.buffer.readline() or b"{}")
-    # Libraries of the program may have left file descriptors open in this process, so close them.
+    # This helper process may have inherited file descriptors that libraries in its parent process opened. Close them.
     os.closerange(TABLE_FD + 1, MANY_FDS)
     table = SharedTable(TABLE_FD)
     table.close()

@@ -59,7 +59,8 @@ class RenewerProcess:
         with self._lock:
             if claim_state.ended or self._dismissed or not self._make_table():
                 return
-            # The lease may still have a row in the shared-memory table from an earlier use, so remove that row first.
+            # Leases are passed to the helper process as rows of a table in shared memory. If this lease still has a row
+            # from an earlier registration, remove it first.
             self.drop(claim_state)
             table, row = self._table, self._free.pop() if self._free else self._used
             assert table is not None
@@ -211,7 +212,8 @@ class _Child:
                 ours.close()
                 raise
         self._finalizer = weakref.finalize(self, _kill, self._pid, ours)
-        # At exit the socket is closed, which ends the renewer process. So no finalizer has to run then.
+        # The finalizer need not run when this program exits: the helper process that renews leases ends by itself
+        # once its socket is closed.
         self._finalizer.atexit = False
 
     @property

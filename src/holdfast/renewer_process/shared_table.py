@@ -100,7 +100,9 @@ class SharedTable:
         self._write(0, marshal.dumps(tuple(header)))
 
     def write(self, row: int, lease: TableLease) -> None:
-        """Write a lease into a row of the shared-memory table, so that the helper process renews it."""
+        """Write ``lease`` into the given ``row`` of this table in shared memory. A separate process reads the table,
+        and renews the leases in it on this program's behalf.
+        """
         turnstile, claim = lease.turnstile, lease.claim
         fields = (lease.number, lease.deadline, lease.hold_until, turnstile.kind, turnstile.name, turnstile.capacity,
                   turnstile.announces, claim.id, claim.weight, claim.ttl_s, claim.inbox)  # fmt: skip
@@ -123,7 +125,9 @@ class SharedTable:
         return deadline if renewed == number else 0.0
 
     def read_error(self) -> str:
-        """Return the error with which the process that renews leases has ended, or an empty text."""
+        """Return the error message that the lease-renewing helper process left in shared memory when it
+        failed, or "" if there is none.
+        """
         return (self._read(ROW_BYTES // 2, ROW_BYTES // 2) or b"").decode(errors="replace")
 
     # The following methods are called by the helper process that renews the program's leases.

@@ -110,7 +110,9 @@ class _TaskValues(dict[Any, Any]):
 
 
 class AsyncioRuntime:
-    """Runs the code of locks on one asyncio event loop."""
+    """The asyncio implementation of `Runtime`. It gives the locking code a clock, requests to the server, and
+    background tasks, all on one event loop.
+    """
 
     def __init__(self, link: AsyncLink, now: Callable[[], float] = clock.now) -> None:
         self.link = link

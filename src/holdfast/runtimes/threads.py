@@ -67,9 +67,10 @@ class SignalReading(Protocol):
         ...
 
     def end(self, reader: object) -> None:
-        """Stop receiving notifications, so that another thread can.
+        """Stop the thread identified by ``reader`` from receiving this client's notifications, so that
+        another thread can take over.
 
-        Do nothing if ``reader`` is not the one that receives them now.
+        Do nothing if ``reader`` is not the current receiver.
         """
         ...
 
@@ -88,11 +89,11 @@ class ThreadMailbox:
     __slots__ = ("_interrupt", "_queues")
 
     def __init__(self) -> None:
-        # The queue is created at its first use, since a thread that finds a lock free never needs one. If two threads
-        # create a queue at the same time, both use the first one in this list.
+        # The message queue is created lazily, because a thread that gets a lock without waiting never needs one. This
+        # list makes that thread-safe: if two threads each append a queue, both use the first.
         self._queues: list[ThreadQueue[Signal]] = []
-        # While this mailbox's thread is blocked reading notifications on behalf of all threads, this function
-        # wakes it. Otherwise it is None.
+        # The thread that owns this mailbox sometimes blocks to read the server's notifications for all threads. During
+        # that time, this attribute is a function that wakes the thread. Otherwise it is None.
         self._interrupt: Callable[[], None] | None = None
 
     @property
@@ -120,8 +121,8 @@ class ThreadMailbox:
     def read(self, reading: SignalReading, timeout_s: float | None) -> Signal | None:
         """Wait for the next lock notification for this thread, and return it. Return None after ``timeout_s`` seconds.
 
-        ``reading`` is the source of notifications that all threads share. If no other thread is reading from it, this
-        thread does so while it waits, and delivers the other threads' notifications too.
+        All threads get their notifications from one shared source, ``reading``, and one waiting thread at a time reads
+        it for all of them. This thread takes on that role if no other thread has it.
         """
         try:
             try:
@@ -144,12 +145,11 @@ class ThreadMailbox:
 
 
 class _Background(threading.Thread):
-    """A background thread of holdfast. Unlike a user's thread, it never reads server notifications on behalf of
-    other threads while it waits.
-    """
+    """A thread in which holdfast runs a background task.
 
-    # A background thread has its own work to do, so it must not become the thread that reads the server's
-    # notifications for all others.
+    The class only marks such threads. A user's thread that waits may be given the job of reading notifications from the
+    server for all threads, but a background thread never is.
+    """
 
 
 class ThreadRuntime:

@@ -115,7 +115,8 @@ class TrioRuntime:
 
     async def _in_thread(self, function: Callable[..., T], *args: Any) -> T:
         with trio.CancelScope(shield=True):
-            # The request may be a release, so it is sent even if its scope was cancelled.
+            # Shield the call from cancellation, because it may be releasing a lock, which must happen even
+            # if the task was cancelled.
             return await trio.to_thread.run_sync(function, *args, limiter=self._threads)
         raise AssertionError(
             "unreachable: this cancel scope is never cancelled, so it cannot have swallowed an exception"
@@ -164,7 +165,9 @@ class TrioRuntime:
         return scope
 
     def notify(self, callback: Callable[..., Any], *args: Any) -> None:
-        """Call a user's function within ``trio.run``. If it returns a coroutine, run that as a task."""
+        """Schedule the user's ``callback`` to be called in trio's event loop. If it returns a
+        coroutine, run that as a new task.
+        """
         self._run.run_sync_soon(self._notify, callback, args)
 
     def _notify(self, callback: Callable[..., Any], args: tuple[Any, ...]) -> None:

@@ -119,8 +119,8 @@ class StatusFollower:
         return self._session.runtime.wall()
 
     async def _watch(self, view: Overview) -> None:
-        """Subscribe to changes of the elections, groups and sets of partitions in the status ``view``, and
-        unsubscribe from all others.
+        """Update this client's subscriptions to match the status snapshot ``view``. Subscribe to changes of each
+        election, group and set of partitions in it, and unsubscribe from those that are no longer in it.
         """
         if not self._session.engine.capabilities.signals:
             return
@@ -231,8 +231,8 @@ def _failovers(was: Overview | None, now: Overview) -> Iterator[tuple[str, str, 
 
 
 def _identity(failover: Failover) -> tuple[str, str, tuple[ChangeStep, ...]]:
-    """Return a key that identifies ``failover`` across reads of the status, even if more of its steps
-    have been recorded meanwhile.
+    """Return a key by which the same ``failover`` can be recognised each time the status is polled. The key stays the
+    same while the failover progresses and more of its steps are recorded.
     """
     return failover.address, failover.change.what, failover.change.steps[:1]
 

@@ -28,7 +28,9 @@ NONE = LockTotals()
 
 @dataclass(frozen=True, slots=True)
 class FoundTurnstiles:
-    """The result of `find`: the locks, elections, groups and sets of partitions that exist on a server."""
+    """The locks, elections, groups and sets of partitions that `find` has found on a server. All of them are
+    implemented as named queues, called turnstiles.
+    """
 
     fleet: Sequence[Turnstile]
     """The elections, groups and partitions, sorted by address."""
@@ -86,10 +88,10 @@ def _added(totals: LockTotals, locks: Iterable[Listed], sign: int) -> LockTotals
 
 
 def _partitions_besides(fleet: Sequence[Turnstile], prefix: str) -> Iterator[Turnstile]:
-    """Yield the locks of individual partitions that a search by name ``prefix`` did not match, although it matched the
-    set of partitions that they belong to.
+    """Yield the per-partition locks that a search for names starting with ``prefix`` has missed.
 
-    ``fleet`` is what the search found: elections, groups and sets of partitions.
+    ``fleet`` holds the elections, groups and partition sets that the search found. The prefix may match a partition set
+    but not the locks of its partitions, and those locks are yielded.
     """
     for one in fleet:
         if one.kind == "partitions" and not is_named(partition_turnstile(one.name, 0).address, prefix):

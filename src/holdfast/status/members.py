@@ -20,14 +20,15 @@ class MemberStatus:
 
 
 class LeaseLengths:
-    """An estimator of the TTLs of other clients' leases. Engines report only how much time a lease has left.
+    """An estimator of the TTLs of other clients' leases, needed because servers report only a lease's remaining time.
 
-    The estimate for a lease is the longest remaining time seen for it. Until a renewal of that lease has been seen, the
-    longest remaining time among all members of its group is used if that is longer.
+    A lease's TTL is estimated as the longest remaining time ever seen for it. That may be too low until the
+    lease has been seen to be renewed. Until then, the estimate is at least the longest remaining time of
+    any member of the same group.
     """
 
     def __init__(self, shows_renewals: bool = True) -> None:
-        # Whether this engine lets other clients tell from a lease's remaining time when it was renewed.
+        # This is True if the backend reports a lease's remaining time in a way that reveals when it was renewed.
         self._shows_renewals = shows_renewals
         # Maps the id of each observed lease to the longest and the most recent remaining time that were seen for it.
         self._seen: dict[str, tuple[float, float]] = {}
@@ -55,7 +56,7 @@ class LeaseLengths:
         return longest if claim.id in self._renewed else max(longest, beside_s)
 
     def keep(self, ids: set[str]) -> None:
-        """Keep the length estimates only for the leases in ``ids``, and discard all others."""
+        """Forget the estimated TTLs of all leases except those in ``ids``."""
         self._seen = {id: seen for id, seen in self._seen.items() if id in ids}
         self._renewed &= ids
 

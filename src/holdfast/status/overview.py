@@ -128,10 +128,10 @@ async def look_at(
     lengths: LeaseLengths | None = None,
     patience_s: float | None = None,
 ) -> Overview:
-    """Read and return the status of the locks, elections, groups and partitions that are listed in ``found``.
+    """Fetch and return the status of the locks, elections, groups and partitions that are listed in ``found``.
 
-    ``prefix`` is the name prefix by which they were selected. ``lengths`` keeps estimates of lease lengths between
-    calls. ``patience_s`` is the timeout for each request. See `gather` for details.
+    ``prefix`` is the name prefix that was searched for to produce ``found``. ``lengths`` carries the estimated TTLs of
+    leases over from one call to the next. ``patience_s`` is the timeout for each request. See `gather` for details.
     """
     turnstiles = sorted([*found.fleet, *(one.turnstile for one in found.locks)], key=lambda one: one.address)
     snapshots = await look_at_turnstiles(session, turnstiles, patience_s)
@@ -189,9 +189,8 @@ def summarize(
     """Build a status `Overview` of all locks, elections, groups and partitions from data that
     was read at the time ``at``.
 
-    ``snapshots`` has the holders and waiters of each of them. ``cells`` has the stored record of each
-    election and set of partitions, by an address such as ``election:nightly``. ``lengths`` is an object that
-    estimates the TTL of each lease.
+    ``snapshots`` lists their holders and waiters. ``cells`` maps names such as ``election:nightly`` to the data stored
+    for that election or set of partitions. ``lengths`` estimates the TTL of each lease.
     """
     records = {
         address.partition(":")[2]: LeadershipRecord.load(value)

@@ -20,10 +20,11 @@ from .members import MemberStatus
 
 @dataclass(frozen=True, slots=True)
 class PartitionStatus:
-    """One partition, its ``owner``, and the member that should own it (``wanted``).
+    """The status of one partition of shared work: the process that owns it (``owner``), and the
+    one that should (``wanted``).
 
-    A name is empty if there is no such member. ``handing_over`` is set while the partition moves to another owner.
-    ``load`` is None unless an owner has reported one.
+    Either name is empty if there is no such process. ``handing_over`` is true while the partition moves to another
+    owner. ``load`` is how busy the partition is, or None if no owner has reported that.
     """
 
     partition: int
@@ -36,10 +37,12 @@ class PartitionStatus:
 
 @dataclass(frozen=True, slots=True)
 class MemberPartitions:
-    """How many partitions a member owns, and how many it should own (``wanted``).
+    """The status of one process in a group that shares partitions: how many it owns (``owned``), and how many
+    it should own (``wanted``).
 
-    A member that has left, or is ``leaving``, is included until other members own its partitions. ``member`` is then
-    None. ``load`` is the sum of the reported loads of the partitions that it owns, or None if they have none.
+    A process that has left the group, or is ``leaving``, is still reported until others have taken over its
+    partitions. Its ``member`` field is then None. ``load`` is the total reported load of its partitions, or
+    None if no load was reported.
     """
 
     name: str
@@ -87,8 +90,8 @@ def summarize(
         assignment = Assignment.new(count)  # ignore a stored assignment made for a different number of partitions
     count = count or len(assignment.places)
     here: dict[str, MemberStatus] = {}
-    # Maps the name of each process that is leaving the group to its `owner` string, which
-    # identifies it in status output.
+    # This holds the processes that are leaving the group. It maps the name of each to the label (`owner`) under
+    # which status reports show it.
     leaving: dict[str, str] = {}
     for member in members:
         worker = _member_name(member.claim)

@@ -43,7 +43,7 @@ class Both:
 
     @property
     def name(self) -> str:
-        """The name of the holdfast lock in this pair of locks (the one passed as ``new``)."""
+        """The name of the holdfast lock (``new``) that this object acquires together with another library's lock."""
         return self._new.name
 
     def acquire(self, timeout_s: float | None = None) -> Lease:
@@ -60,7 +60,7 @@ class Both:
         new = self._new
         session, spec = self._live()
         waits_s = spec.timeout_s if timeout_s is None else timeout_s
-        # Check the options first, so that bad ones raise `Misuse` before the other library's lock is acquired.
+        # Validate the lock's options first, so that invalid ones raise `Misuse` before anything is acquired.
         leases.strategy_for(session, spec, waits_s, in_block=block is not None)
         lease = self._acquire_pair(new.acquire, waits_s, block)
         if lease is None:
@@ -71,9 +71,9 @@ class Both:
         return lease
 
     def try_acquire(self) -> Lease | None:
-        """Acquire the other library's lock and holdfast's lock without waiting.
+        """Try to acquire both locks of this pair, the third-party lock and the holdfast lock, without waiting.
 
-        Return the lease of holdfast's lock, or None if either lock is taken.
+        Return the lease of the holdfast lock, or None if either lock is taken.
         """
         return self._acquire_pair(lambda _: self._new.try_acquire(), 0)
 
@@ -90,7 +90,7 @@ class Both:
         return lease
 
     def release(self) -> None:
-        """Release the pair of locks that the running thread acquired last.
+        """Release both locks, ``old`` and ``new``, undoing the current thread's most recent acquisition of them.
 
         Raises `Misuse` if the thread does not hold them, and `LeaseLost` if one of them was lost before.
         """
@@ -104,8 +104,8 @@ class Both:
             return self._acquire(None, self)
         except BaseException:
             if both.last(session, spec) is not before:
-                # An interrupt arrived after the old and the new lock were acquired, but before the ``with`` block
-                # began, so release them here.
+                # Both locks were acquired, but an interrupt arrived before the ``with`` block began. Python will not
+                # call `__exit__`, so call it here to release them.
                 self.__exit__(None, None, None)
             raise
 

@@ -96,9 +96,10 @@ class Election:
         return drive(elections.candidates(self._client.session, self._rules, timeout_s))
 
     def history(self, timeout_s: float | None = None) -> list[FailoverChange]:
-        """Return the last changes of leader with their reasons and times, the oldest first.
+        """Return the most recent changes of this election's leader, oldest first, each with its reason and time.
 
-        For ``timeout_s`` see `leader`.
+        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds, by default
+        the client's ``patience_s``.
         """
         return drive(elections.history(self._client.session, self._rules, timeout_s))
 
@@ -116,10 +117,11 @@ class Leadership(LeadershipBase, Lease):
         super().__init__(session, claim_state)
 
     def update(self, payload: bytes | None = None) -> None:
-        """Publish this leader's progress, as recorded with `note`. If ``payload`` is given, it replaces the data that
-        the leader publishes about itself.
+        """Publish the steps and the state that this leader has recorded by calling `note`, so that observers of
+        the election can see them.
 
-        Raises `LeaseLost` or `StaleToken` if this leadership is over.
+        If ``payload`` is given, it replaces the data that the leader publishes about itself. Raises `LeaseLost` or
+        `StaleToken` if this leadership is over.
         """
         self._session.refuse_fork()
         with self._lock:

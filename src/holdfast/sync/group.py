@@ -48,11 +48,11 @@ class Group:
         return drive(groups.members(self._client.session, self._turnstile, timeout_s))
 
     def watch(self, timeout_s: float | None = None) -> Iterator[list[Member]]:
-        """Yield the present members, and then the new list after each change.
+        """Yield a list of the group's current members, and then a new list each time a member joins or leaves.
 
-        The iterator ends when nothing has changed for ``timeout_s`` seconds; by default it never ends. It always yields
-        the latest list, but may skip lists in between. While the engine is out of reach the iterator waits; it raises
-        `Unavailable` if the timeout ends meanwhile.
+        If changes come quickly, intermediate lists may be skipped, but the latest list is always yielded. The iterator
+        ends when nothing has changed for ``timeout_s`` seconds; by default it never ends. It keeps waiting while the
+        server is unreachable, and raises `Unavailable` if the timeout expires during that time.
         """
         session = self._client.session
         return follow(session, groups.watch(session, self._turnstile), timeout_s)
@@ -77,9 +77,11 @@ class Group:
         """Return a `Health` object that shows which members of this group are alive. It is updated in the
         background until you close it.
 
-        A member is suspected of having failed if its heartbeats stop for unusually long. ``threshold`` sets how
-        unusual: at the default of 8, only one healthy member in ``10 ** 8`` would be silent for that long (as in
-        `events`). Raises `Unavailable` if the engine cannot be reached.
+        A member is suspected of having failed if its heartbeats stop for unusually long. A higher ``threshold``
+        tolerates a longer silence. At the default of 8, the chance that a healthy member is silent for that long is 1
+        in ``10 ** 8``. The method `events` has the same argument.
+
+        Raises `Unavailable` if the engine cannot be reached.
         """
         health = Health(self._client.session, self._turnstile, threshold)
         drive(health._open())  # pyright: ignore[reportPrivateUsage]

@@ -77,7 +77,9 @@ class ClientBase(pickling.OneInProcess):
                     _sessions.add(session)
                     termination.watch(self.capabilities, session)
                     session.held_leases.inherit(self._inherited)
-                else:  # a signal handler has opened another session meanwhile
+                else:
+                    # A signal handler interrupted this method and opened its own session, so
+                    # discard the one created here.
                     close_session(session)
             return self._live
 

@@ -58,7 +58,8 @@ class Lock:
     def _acquire(self, session: Session, timeout_s: float | None, block: Lock | None = None) -> Lease:
         """Wait for the lock, and return its lease.
 
-        ``block`` is this lock if a ``with`` block acquires it, else None.
+        When called on entering a ``with`` statement, ``block`` is the lock object used in that
+        statement. Otherwise it is None.
         """
         spec = self._spec
         lease: Lease | None = session.held_leases.top(spec.key) if spec.reentrant else None

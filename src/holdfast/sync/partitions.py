@@ -102,9 +102,9 @@ class Partitions:
         return drive(assigner.owners(self._client.session, self._turnstile, timeout_s))
 
     def assignment(self, timeout_s: float | None = None) -> Assignment:
-        """Return the assigned owner of each partition, and the last changes with reasons and times.
+        """Return which process each partition is assigned to, and when and why the assignment changed recently.
 
-        For ``timeout_s`` see `members`.
+        ``timeout_s`` has the same meaning as in `members`.
         """
         return drive(assigner.read(self._client.session, self._turnstile, timeout_s))
 
@@ -163,14 +163,16 @@ class PartitionLease(Lease):
         drive(self._share.decline(self.partition, for_s, why))
 
     def report_load(self, load: float | None) -> None:
-        """Report how busy this partition is, so that the members get equal loads instead of equal numbers.
+        """Report how busy this partition is, so that partitions are divided among processes by
+        load rather than by count.
 
-        ``load`` is 0 or more, in any unit that all members use, such as records per second. It counts until this or a
-        later owner reports another one; None forgets it. A partition without a load counts as an average one.
+        ``load`` is a non-negative number in any unit, such as records per second, as long as all processes use the same
+        one. It applies until this or a later owner reports a new load. Pass None to clear it. A partition with no
+        reported load is assumed to have the average load.
 
-        The call returns at once: the latest report is stored in the background every few seconds, and ignored if the
-        lease has ended by then. Raises `Misuse` for a load that is negative or not finite, and `Unsupported` if the
-        engine cannot store the loads of so many partitions.
+        The call returns at once. The latest report is stored in the background every few seconds, unless the lease has
+        ended by then. Raises `Misuse` if ``load`` is negative or not finite, and `Unsupported` if there are too many
+        partitions for the engine to store their loads.
         """
         self._session.refuse_fork()
         self._share.report_load(self.partition, self._claim_state, load)
@@ -201,12 +203,16 @@ class Share(StaysInProcess):
 
     @property
     def owned(self) -> Mapping[int, PartitionLease]:
-        """The leases of the partitions that this member owns now, by partition number."""
+        """A mapping from the number of each partition that this process currently owns to
+        its lease on that partition.
+        """
         return self._share.owned
 
     @property
     def member_id(self) -> str:
-        """The id under which `Partitions.members` lists this process; empty while it is not a member."""
+        """This process's id in the group of processes that share the partitions, as listed by `Partitions.members`. It
+        is an empty string while this process is not in the group.
+        """
         return self._share.member_id
 
     def wait_change(self, timeout_s: float | None = None) -> bool:
@@ -214,11 +220,12 @@ class Share(StaysInProcess):
         return drive(self._share.wait_change(self._until(timeout_s)))
 
     def events(self, timeout_s: float | None = None) -> Iterator[PartitionEvent[PartitionLease]]:
-        """Yield an event when this member gains a partition (ASSIGNED) or must release it (REVOKED).
+        """Yield an event each time this process gains a partition (ASSIGNED) or must give one up (REVOKED).
 
-        The first events are for the partitions that it owns already. Use this in place of the callbacks of
-        `Partitions.join`. A revoked partition goes to its next owner when the loop asks for the next event. The
-        iterator ends after `leave`, or when there was no event for ``timeout_s`` seconds.
+        This is an alternative to passing callbacks to `Partitions.join`. It starts with an event for each
+        partition that the process already owns. After a REVOKED event, the partition goes to its new owner only
+        when the caller asks for the next event. The iterator ends after `leave`, or when there has been no event
+        for ``timeout_s`` seconds.
         """
         self._share.start_stream()
         while (event := drive(self._share.read(self._until(timeout_s)))) is not None:

@@ -46,17 +46,17 @@ class ReleasingDefault(int):
             signal.raise_signal(signum)
 
     def __del__(self) -> None:
-        # Python deletes this object when the program replaces it with its own SIGTERM handler. Arrange for holdfast's
-        # handler to be reinstalled if the program later removes its own.
+        # This handler object is garbage-collected when the program installs its own SIGTERM handler in its place.
+        # Arrange for holdfast's handler to be reinstalled if the program later removes its own.
         _follow(_signal.getsignal(signal.SIGTERM))
 
 
 def watch(engine: Capabilities, session: Session | None = None) -> None:
-    """Arrange for the leases of a client's ``session`` to be released if SIGTERM ends this process.
+    """Arrange for the leases of a client's ``session`` to be released if this process is terminated by SIGTERM. Do
+    nothing if ``engine`` notices by itself when a process ends.
 
-    Without a session, this only installs the signal handler. Call it that way whenever a client is created: only the
-    main thread can install a handler, and the session may later be opened by another thread. Does nothing if ``engine``
-    detects the end of a process by itself.
+    If ``session`` is None, only install the signal handler. Make such a call as soon as a client is created, because
+    only the main thread can install a handler, and the session may later be opened in another thread.
     """
     if engine.scope != "fleet":
         return
@@ -66,8 +66,10 @@ def watch(engine: Capabilities, session: Session | None = None) -> None:
 
 
 def _install(_: object = None) -> None:
-    """Install a SIGTERM handler that releases the leases. If the program has its own handler, postpone this
-    until that handler is removed.
+    """Install a SIGTERM handler that releases this process's leases before it exits.
+
+    If the application has its own SIGTERM handler, leave that in place, and install this one only
+    when that handler is removed.
     """
     if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
         _follow(_signal.getsignal(signal.SIGTERM))
@@ -91,7 +93,8 @@ def _follow(handler: Any) -> None:
     """
     global _followed  # noqa: PLW0603
     if callable(handler) and not isinstance(handler, ReleasingDefault):
-        # A built-in function may not support weak references, and is never garbage-collected anyway.
+        # `weakref.ref` may raise TypeError if the handler is a built-in function. Ignore that, because such a function
+        # is never garbage-collected anyway.
         with contextlib.suppress(TypeError):
             _followed = weakref.ref(handler, _install)
 

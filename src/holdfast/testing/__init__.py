@@ -8,7 +8,7 @@ With pytest, a test function takes them as the fixtures `hf` (blocking) and `ahf
 
 from __future__ import annotations
 
-TYPE_CHECKING = False  # type checkers take this for True; importing typing would cost time
+TYPE_CHECKING = False  # type checkers treat this as True; it avoids the slow import of typing
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
@@ -53,7 +53,9 @@ else:
 
     @pytest.fixture
     def hf() -> Iterator[FakeClient]:
-        """Return a blocking client for one test, with an engine in memory and a simulated clock."""
+        """Provide a blocking holdfast client as a pytest fixture. It keeps its locks in memory
+        and uses a simulated clock.
+        """
         with client() as made:
             yield made
 

@@ -55,8 +55,9 @@ class BlockedThreads:
         return place.looks >= LOOKS or monotonic() - place.runs_since > RUNS_S
 
     def forget(self, thread: threading.Thread) -> None:
-        """Discard the earlier observations of where ``thread`` was blocked. This is called when the thread is waiting
-        for the simulated clock instead.
+        """Clear the record of where ``thread`` was last seen blocked.
+
+        This is called when the thread is waiting for the test's simulated clock, which does not count as being blocked.
         """
         self._places.pop(thread, None)
 

@@ -34,9 +34,9 @@ class Fault(AbstractContextManager["Fault"]):
 
 
 class ScriptedEngine(MemoryEngine):
-    """A lock server in memory, for tests, whose calls fail when a test asks for that.
+    """An in-memory lock backend for tests. A test can make chosen calls to it fail.
 
-    All clients of one test share it.
+    All clients of one test share the same instance.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
@@ -67,7 +67,7 @@ class ScriptedEngine(MemoryEngine):
         return fault
 
     def available(self) -> None:
-        """Make all calls succeed again, after a test has made them fail."""
+        """End all simulated failures of this in-memory test engine, so that calls to it succeed again."""
         for fault in self.faults:
             fault.times_left = 0
 

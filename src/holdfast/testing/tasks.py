@@ -89,8 +89,8 @@ class AsyncClock:
     # The following methods are called by the client's runtime, not by tests.
 
     def use(self) -> None:
-        """Record that a task is active in the client, so that the simulated clock does not
-        advance until that task waits.
+        """Record that an asyncio task has just used the test client. The simulated clock does not advance by itself
+        until that task is waiting again.
         """
         self._steps += 1
 
@@ -152,8 +152,8 @@ class AsyncClock:
 
 
 class FakeTasks(AsyncioRuntime):
-    """The runtime of an asyncio test client: it sleeps and runs background tasks on a simulated clock. Its
-    random numbers are always 0.5.
+    """A replacement for the asyncio runtime in tests. Its sleeps and background tasks follow a simulated clock, and its
+    random number generator always returns 0.5.
     """
 
     def __init__(self, engine: ScriptedEngine, clock: AsyncClock) -> None:
@@ -182,7 +182,9 @@ class FakeTasks(AsyncioRuntime):
 
 
 class AsyncFakeSession(Session):
-    """The session of an asyncio test client. Its leases have the method ``lose()``, which takes the lock away."""
+    """The session (connection and lease state) of `AsyncFakeClient`. It adds a method ``lose()`` to each lease, with
+    which a test can simulate losing the lock.
+    """
 
     def watch_handle(self, claim_state: ClaimState, handle: object) -> None:
         super().watch_handle(claim_state, handle)
@@ -190,9 +192,9 @@ class AsyncFakeSession(Session):
 
 
 class AsyncFakeClient(aio.Client):
-    """An asyncio client for tests, with an engine in memory and a simulated clock.
+    """An asyncio client for tests, which keeps its locks in memory and uses a simulated clock.
 
-    ``clock.advance`` lets time pass, and ``engine.unavailable`` makes the engine fail.
+    Call ``client.clock.advance`` to move time forward, and ``client.engine.unavailable`` to simulate a server outage.
     """
 
     def __init__(self, engine: ScriptedEngine, clock: AsyncClock, patience_s: float, hooks: Sequence[Hook]) -> None:
@@ -214,9 +216,9 @@ class AsyncFakeClient(aio.Client):
         return self._others[-1]
 
     def lose(self, lease: LeaseBase) -> None:
-        """Take a lock away from its holder, as if the engine had evicted it.
+        """Simulate the loss of ``lease`` in a test, as if the server had evicted its holder from the lock.
 
-        ``lease.lose()`` does so, too, but type checkers do not know that method.
+        This is the same as ``lease.lose()``, but unlike that method it is visible to type checkers.
         """
         take_away(lease)
 

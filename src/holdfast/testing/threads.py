@@ -83,10 +83,11 @@ class Clock:
     def advance(self, seconds: float, *, waiters: int = 0) -> None:
         """Move the simulated clock forward by ``seconds``.
 
-        All renewals, expiries and timeouts in that time happen in their order, before this method returns. Threads of
-        the test whose wait has ended run on meanwhile, until they end, wait again, or have run for a real second.
+        All renewals, expiries and timeouts that fall in that period happen in order, before this method returns. Each
+        test thread that wakes up is given time to run: until it ends, waits again, or has run for one real second.
 
-        Before the clock moves, wait until ``waiters`` threads of the test wait for a lock or for time to pass.
+        If ``waiters`` is given, first wait until that many test threads are waiting for a lock or
+        for simulated time to pass.
         """
         if not seconds >= 0:
             raise Misuse(f"the simulated clock cannot go back: seconds must be 0 or more, not {seconds!r}")
@@ -132,10 +133,11 @@ class Clock:
 
     @contextlib.contextmanager
     def joining(self) -> Generator[FakeThreadMailbox]:
-        """Return a context manager in which the simulated clock treats the calling thread as idle. Use it while
-        waiting for a helper thread.
+        """Tell the simulated clock that the calling thread is idle during the ``with`` block. Use this while waiting
+        for (joining) a helper thread.
 
-        It yields the mailbox (notification queue) that the clock uses to track this wait.
+        Yields a mailbox (notification queue), through which the helper thread tells the clock when it
+        begins and when it has finished.
         """
         mailbox = FakeThreadMailbox(self.changed)
         mailbox.post(Signal(model.NUDGE))
@@ -302,7 +304,7 @@ class FakeThreads(ThreadRuntime):
         return thread
 
     def notify(self, callback: Callable[..., Any], *args: Any) -> None:
-        """Call ``callback`` in a new thread, and wait until that thread ends."""
+        """Run a user's ``callback`` in a new thread, and wait until that thread ends."""
         with self._clock.joining() as mailbox:
 
             def call() -> None:
@@ -351,10 +353,10 @@ class FakeClient(sync.Client):
         return self._others[-1]
 
     def lose(self, lease: LeaseBase) -> None:
-        """Make the holder of ``lease`` lose its lock, as if the engine had evicted it.
+        """Make the holder of ``lease`` lose its lock, as if the server had evicted it.
 
-        This is the same as ``lease.lose()``, a method that only test leases have and that type
-        checkers therefore do not know.
+        This does the same as ``lease.lose()``, but passes type checking: type checkers reject that call, because only
+        test leases have the method.
         """
         take_away(lease)
 

@@ -100,7 +100,9 @@ class FailureDetector:
 
 
 class HeartbeatHistory:
-    """The heartbeats of one process in a group, as seen from the renewals of its lease."""
+    """A record of one group member's heartbeats, used to detect that the member has failed. Each renewal of its
+    lease counts as a heartbeat.
+    """
 
     __slots__ = ("_threshold", "detector", "length_s", "looked_at", "remaining_s", "renewed_until")
 
@@ -113,7 +115,7 @@ class HeartbeatHistory:
         self.renewed_until = now + remaining_s
 
     def observe(self, remaining_s: float, now: float) -> None:
-        """Record that the member's lease lasts for another ``remaining_s`` seconds at the time ``now``."""
+        """Record an observation of a group member's lease: at the time ``now``, it had ``remaining_s`` seconds left."""
         # Renewals of the lease serve as heartbeats. If there was one since the last call, the interval between renewals
         # is added to the failure detector's statistics.
         gap_s, end = now - self.looked_at, now + remaining_s
@@ -133,8 +135,8 @@ class HeartbeatHistory:
             longest_s = self.detector.silence_s(self._threshold)
             self.detector.learn(min(max(interval_s, 0.0), longest_s))
         else:
-            # The estimate of when the member's lease ends is too high if an earlier reply arrived late,
-            # so keep the lower estimate.
+            # `end` and `renewed_until` both estimate when the monitored process's lease expires. A delayed reply makes
+            # such an estimate too late, so keep the earlier of the two.
             self.renewed_until = min(self.renewed_until, end)
 
     @property
@@ -148,8 +150,8 @@ class HeartbeatHistory:
 
         At 3, only one healthy process in 1000 would be silent for this long.
         """
-        # `silent_s` is the time without a heartbeat as of the last poll of the group's members, so the result
-        # does not grow between polls.
+        # The result stays constant between two polls of the group's members, because `silent_s` (the time since the
+        # last heartbeat) is measured only at each poll.
         return self.detector.phi(self.silent_s)
 
     @property

@@ -52,7 +52,7 @@ async def join(session: Session, claim_state: ClaimState) -> None:
     """Join a group of processes, and wait for the server's confirmation."""
     try:
         while (await session.enter(claim_state, nowait=False)).state is not State.ADMITTED:
-            # The new membership's lease expired before the server's reply arrived, so join the group again.
+            # The join was not confirmed, because its lease expired before the server replied. Try again.
             pass
         session.mark_held(claim_state)
     except BaseException:
@@ -205,7 +205,8 @@ class HealthBase(StaysInProcess):
         """Return the failure detector's suspicion level (phi) for a member, based on the time since its last heartbeat.
         At 3, only one in 1000 healthy members would be silent for so long.
         """
-        # In general, only one in `10 ** phi` healthy members would go so long without a heartbeat.
+        # A result of `phi` means that a healthy member has a probability of 1 in `10 ** phi` of going
+        # so long without a heartbeat.
         return self._view.phi(member)
 
     @property

@@ -69,9 +69,11 @@ class GroupView:
         return self._health_of(member)[0]
 
     def phi(self, member: Member | str) -> float:
-        """Return how suspicious the silence of a member is: 3 means one in 1000 healthy members is silent for so long.
+        """Return the failure detector's suspicion level (phi) for a group member. It grows with the time since
+        the member's last heartbeat.
 
-        The result is `MAX_PHI` if the group has no such member.
+        At 3, only one in 1000 healthy members would be silent for so long. The result is `MAX_PHI` if
+        the group has no such member.
         """
         return self._health_of(member)[1]
 
@@ -95,7 +97,11 @@ class Roster:
     """The members of a group, and which of them are alive."""
 
     def __init__(self, threshold: float, shows_renewals: bool) -> None:
-        """Create an empty roster, which tracks the members of a group and whether they are alive."""
+        """Create an empty roster, which tracks the processes in a group and whether they are alive.
+
+        ``threshold`` is the suspicion level (phi) at which a process is suspected of having failed. ``shows_renewals``
+        says whether the server reports lease renewals, which serve as heartbeats.
+        """
         # A member becomes suspect when its phi (see `FailureDetector`) reaches `threshold`. `shows_renewals` says
         # whether the engine shows when a lease was renewed. If it does not, a member counts as alive until it is gone.
         self.view = GroupView()
@@ -106,7 +112,9 @@ class Roster:
         self._known: dict[str, _KnownMember] = {}
 
     def update(self, claims: Iterable[ClaimView], now: float) -> list[MemberEvent]:
-        """Process a new list of the group's members. Return who has joined, left or failed since the last list."""
+        """Update the known members of the group from ``claims``, a fresh listing with one entry per member. Return an
+        event for each member that has joined, left, or changed its health since the previous listing.
+        """
         claims = list(claims)
         present = {claim.id for claim in claims}
         events = [self._gone(self._known.pop(id), now) for id in [id for id in self._known if id not in present]]

@@ -39,8 +39,8 @@ class ReadState(Protocol[T_co]):
 
 
 class ChangeSource(Protocol[T_co]):
-    """The interface of watchers, such as that of an election's leader, whose `next_change`
-    waits for one change at a time.
+    """The interface of objects that watch some shared state, such as who leads an election. Each call of `next_change`
+    waits for the next change of that state.
     """
 
     async def next_change(self, until: float) -> tuple[T_co] | None: ...
@@ -49,10 +49,11 @@ class ChangeSource(Protocol[T_co]):
 
 
 class Watch(Generic[T]):
-    """A watcher that reports each change of some shared state, such as the leader of an election.
+    """A watcher that reports changes of some shared state, such as the leader of an election.
 
-    It always reports the latest state, but may skip intermediate ones. It calls ``read`` whenever the engine reports
-    that a client joined or left the queue ``turnstile``, and otherwise every `LOOK_S` seconds.
+    It always reports the latest state, but may skip intermediate ones. It fetches the state by calling ``read`` every
+    `LOOK_S` seconds, and also whenever a client joins or leaves ``turnstile``, the queue on the server that the state
+    depends on (such as the election's queue of candidates).
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, read: ReadState[T]) -> None:

@@ -25,7 +25,7 @@ RELEASE_OLD_FOR_S = 600.0
 
 
 async def resolve(result: Any) -> Any:
-    """Return a result, or await it first if it is awaitable."""
+    """Await ``result`` if it is awaitable, and return its value. Otherwise return ``result`` unchanged."""
     return await result if inspect.isawaitable(result) else result
 
 
@@ -106,8 +106,8 @@ async def acquire(
             if not await old.acquire(left_s()):
                 return None
             lease = await resolve(new(left_s()))
-            # The third-party library's lock (`old`) may have expired during the wait for holdfast's
-            # lock, so renew or reacquire it.
+            # Both locks must be held together. The third-party lock `old` was acquired first and may have expired while
+            # we waited for the holdfast lock, so renew or reacquire it.
             if lease is not None and (await old.renew() or await old.acquire(0)):
                 held.push(_key(spec), PairedLease(session, old, lease), block)
                 return lease
@@ -115,33 +115,36 @@ async def acquire(
             if last(session, spec) is not pair_before:
                 pop(session, spec, block)
             if lease is None and held.top(spec.key) is not lease_before:
-                # The exception may have come after holdfast's lock was acquired but before `lease` was assigned. Look
-                # the lease up, so that it is released.
+                # An exception such as KeyboardInterrupt can arrive after the lock was acquired but before `lease` was
+                # assigned. Find the lease among those that are held, so that `_undo` releases it.
                 lease = held.top(spec.key)
             await _undo(session, old, lease)
             raise
         await _undo(session, old, lease)
         if lease is None:
             return None
-        # Here the other library's lock expired while this client waited for holdfast's. Another client may hold it now
-        # and be waiting for holdfast's lock, so let that client go first, and start again.
+        # This point is reached if the third-party lock (`old`) expired while this client waited for the holdfast lock.
+        # Another client may now hold `old` and be waiting for the holdfast lock. Both locks have been released to let
+        # that client go first, and the loop tries again.
 
 
 def last(session: Session, spec: LockSpec) -> PairedLease | None:
-    """Return the pair of locks (another library's and holdfast's) that the current thread or task acquired most
-    recently for ``spec``, or None if it holds no such pair.
+    """Return the current thread's or task's most recent acquisition of the lock ``spec`` through
+    `Both`, or None if it holds none.
+
+    `Both` acquires a holdfast lock together with a lock from another library.
     """
     pair: PairedLease | None = session.held_leases.top(_key(spec))
     return pair
 
 
 def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
-    """Remove and return the record of the current thread's or task's latest acquisition through `Both`.
+    """Remove and return the most recent pair of locks that the current thread or task is recorded as holding.
 
-    `Both` acquires two locks together: one from another library, and the holdfast lock ``spec``.
+    A pair consists of the holdfast lock ``spec`` and a lock from another library, acquired together through `Both`.
     """
-    # If a `Both` object is passed as `block`, remove instead the pair that a `with` statement on that object acquired.
-    # Raise `Misuse` if no such pair is held.
+    # `block` is None, or the `Both` object whose `with` block is ending. In the second case, remove the acquisition
+    # that this block made. Raises `Misuse` if there is no such acquisition.
     try:
         pair: PairedLease = session.held_leases.pop(_key(spec), block)[0]
     except KeyError:
@@ -153,9 +156,11 @@ def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
 
 
 async def release(pair: PairedLease, release_new: Callable[[], Any], error: BaseException | None = None) -> None:
-    """Release two locks that were held together: one of holdfast, and one of another library.
+    """Release a holdfast lock by calling ``release_new``, and then the third-party lock that
+    ``pair`` holds together with it.
 
-    The other library's lock is released even if the release of holdfast's lock fails.
+    The third-party lock is released even if ``release_new`` fails. ``error`` is an exception that the caller is already
+    handling, if any. A failure to release the third-party lock is added to it as a note instead of being raised.
     """
     try:
         await resolve(release_new())
@@ -167,8 +172,8 @@ async def release(pair: PairedLease, release_new: Callable[[], Any], error: Base
 
 async def _release_old(pair: PairedLease, error: BaseException | None) -> None:
     if pair.session.abandoned:
-        # In a forked child, ``pair.old`` (the lock from another library) still belongs to the
-        # parent and must not be released.
+        # This process is a forked child. The third-party lock `pair.old` still belongs to the
+        # parent, so do not release it.
         return
     try:
         await pair.old.release()
@@ -203,8 +208,8 @@ async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
             await release_unused(lease)
     finally:
         try:
-            # Try the release in this thread first, because some libraries' locks can only be released by the thread
-            # that holds them. The loop below, which may use another thread, runs only if this is interrupted.
+            # Release the third-party lock in this thread if possible, because some libraries let only the holding
+            # thread release a lock. If this is interrupted, the loop below retries, possibly in another thread.
             await undo()
         except BaseException as error:
             interrupt, begun = error, False
@@ -220,8 +225,8 @@ async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
 
 
 def _undo_later(session: Session, old: ForeignLease, error: Exception) -> None:
-    """Log that releasing another library's lock failed with ``error``, and retry the release in the
-    background if that is possible.
+    """Handle a failure to release ``old``, a third-party library's lock that was held together with a holdfast lock.
+    Log ``error``, and retry the release in the background if possible.
     """
     if old.marked:
         log.warning(
@@ -246,9 +251,10 @@ async def _repeat_undo(session: Session, old: ForeignLease) -> None:
 
 
 def check_pair(old: Any, new: Any) -> None:
-    """Raise `Misuse` if `Both` cannot hold the locks ``old`` and ``new`` together.
+    """Check that the locks ``old`` and ``new`` can be combined in a `Both`, which holds two locks together during a
+    migration from one to the other.
 
-    That is the case if ``new`` is reentrant, or if both are the same lock.
+    Raise `Misuse` if ``new`` is reentrant, or if both are the same lock.
     """
     if new._spec.reentrant:
         raise Misuse(

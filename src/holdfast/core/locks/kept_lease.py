@@ -31,14 +31,15 @@ class StickyUse:
     claim_state: ClaimState
 
     def __init__(self) -> None:
-        # `over` is "not begun" at first, and "" while the lock is held. Afterwards it says how this acquisition
-        # ended: "released" or "given up".
+        # `over` says why this acquisition of the lock is not active: "not begun", "released" or "given up". It is an
+        # empty string while the lock is held.
         self.over = "not begun"
-        # This is True if the lock's release was interrupted, so that a background task has to finish it.
+        # This is True if the user's code was interrupted while acquiring or releasing the lock, so that a
+        # background task has to clean up.
         self.is_ending = False
         self.life: LeaseLife | None = None
-        # This observer is set only if the thread or task ended without releasing the lock. It is notified when
-        # another client wants the lock.
+        # If a thread or task ends without releasing the lock, this is set to an observer that is notified when another
+        # client wants the lock. Otherwise it is None.
         self.abandoned_watch: ClaimObserver | None = None
 
     @property
@@ -106,11 +107,13 @@ class KeptLease:
         self._forget = forget
         self.key = key
         self.batch_s = 0.0
-        # This tracks the lease that the client keeps between uses of the lock. The server may not have granted it yet.
+        # This is the state of the lease that the client keeps between uses of the lock. It is set as soon as the lease
+        # is requested, so the server may not have granted it yet.
         self.claim_state: ClaimState | None = None
         self.user: StickyUse | None = None
         self.queue: deque[StickyUse] = deque()
-        # The time at which to release the kept lease, because other clients are waiting for the lock.
+        # This client keeps the lock on the server between uses. Once other clients are waiting for it, this is the
+        # time at which to give it up.
         self.yield_at = NEVER_S
         self.was_kept = False
 
@@ -119,8 +122,8 @@ class KeptLease:
         with self._session.mutex:
             self.claim_state, claim_state.observer = claim_state, self
         if claim_state.wanted:
-            # Other clients began to wait for the lock before this object was registered for such
-            # notifications, so handle that now.
+            # Other clients were already waiting for the lock before this object became its observer, so call
+            # the handler that it missed.
             self.on_wanted(claim_state)
 
     def drop(self) -> None:
@@ -132,8 +135,8 @@ class KeptLease:
     # The following methods implement `ClaimObserver`. The background loop that renews leases calls them.
 
     def on_wanted(self, claim_state: ClaimState) -> None:
-        """Handle the notification that another client is waiting for this lock, by arranging
-        to release the lease soon.
+        """Handle the notification that another client is waiting for this lock: arrange to release the lease soon,
+        instead of keeping it for reuse.
         """
         with self._session.mutex:
             if self.claim_state is claim_state:
@@ -162,26 +165,29 @@ class KeptLease:
             return True
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Handle the end of the sticky lock's lease: the next waiting thread or task has to acquire a new one."""
+        """Handle the end of the lease that this client was keeping for reuse. The next thread or task that wants the
+        lock has to acquire a new lease.
+        """
         with self._session.mutex:
             if self.claim_state is claim_state:
                 self._pass_on(None)
 
-    # The following methods are called by the threads or tasks that take turns using this lease.
+    # The following methods are called by the threads or tasks that use this lock. They hold it one after
+    # another, reusing the same lease.
 
     def end_use(self, use: StickyUse) -> ClaimState | None:
         """End one thread's or task's use of a sticky lock. If possible, keep its lease for the next user in this
         client instead of releasing it.
         """
-        # If the lease cannot be kept for reuse, this method returns the lease's `ClaimState`, and the caller must
-        # release it on the server. Otherwise it returns None.
+        # Returns None if there is nothing left for the caller to do. If the lease cannot be kept, returns its
+        # `ClaimState`, and the caller must release the lease on the server.
         with self._session.mutex:
             claim_state = use.claim_state
             if use.over:
                 return None
             if self.user is not use or claim_state.ended:
-                # The lease cannot be kept for reuse, so the caller has to release it. If it was lost, that
-                # release raises `LeaseLost`.
+                # The lease has ended, or no longer belongs to this thread or task, so it cannot be kept for reuse.
+                # Return it for the caller to release, which raises `LeaseLost` if it was lost.
                 return claim_state
             now = self._session.runtime.now()
             if self.claim_state is not claim_state or now >= self.yield_at or claim_state.is_over(now):
@@ -190,8 +196,8 @@ class KeptLease:
             claim_state.hold_until = NEVER_S
             if claim_state.on_lost:
                 claim_state.on_lost = []
-            # `life` reports the lease's events to hooks on behalf of the thread or task that has just released it.
-            # Clear it first, because `_pass_on` may hand the lease to the next thread or task at once.
+            # `life` is the object that reports events to the monitoring hooks, and it belongs to the acquisition that
+            # is ending. Clear it before `_pass_on`, which may hand the lease to another thread or task at once.
             claim_state.life = None
             self._pass_on(claim_state)
             use.over = "released"
@@ -202,15 +208,17 @@ class KeptLease:
         return None
 
     def cancel_use(self, use: StickyUse) -> ClaimState | None:
-        """Cancel one thread's or task's attempt to acquire the sticky lock.
+        """Cancel ``use``, one thread's or task's attempt to acquire a sticky lock (a lock whose lease the client
+        keeps between acquisitions).
 
-        Return the state of the lock request if the caller has to release it on the server, else None.
+        Return the `ClaimState` of a lock request that the caller must now release on the server, or None if
+        there is nothing to release.
         """
         with self._session.mutex:
             if self.user is use:
                 claim_state = self.claim_state
-                # `self.claim_state` normally refers to the lease, but is None while the lease is being released or
-                # renewed. In that case, get the lease from `use`, the attempt that is being cancelled.
+                # `self.claim_state` is None while the lease is being released or renewed. In that case, get the lease's
+                # state from `use`, which is the attempt to acquire the lock that is being cancelled here.
                 unkept = getattr(use, "claim_state", None) if claim_state is None else None
                 if unkept is not None or (claim_state is not None and (claim_state.ended or not claim_state.admitted)):
                     self._pass_on(None)
@@ -226,8 +234,8 @@ class KeptLease:
         """Hand a sticky lock's lease to the next thread or task of this process that waits for it. If none
         waits, keep the lease for later.
         """
-        # `claim_state` is None if the lease has ended. The next thread or task then has to acquire a
-        # new lease from the engine.
+        # `claim_state` is the lease to hand on, or None if that lease has ended. In that case, the next thread or task
+        # has to acquire a new lease from the server.
         if claim_state is None:
             self.drop()
         queue = self.queue
@@ -244,8 +252,8 @@ class KeptLease:
         elif self.yield_at < NEVER_S:
             self.schedule_release(claim_state)
         elif claim_state.renews and not self.was_kept:
-            # The lock stays held for reuse until another client wants it. Some engines report waiting clients only in
-            # the reply to a renewal, so renew soon to find out.
+            # This client keeps the released lock for reuse until another client asks for it. With some backends, it
+            # learns of waiting clients only from the reply to a lease renewal, so schedule a renewal now.
             self.was_kept = True
             claim_state.due = min(claim_state.due, self._session.runtime.now())
             self._session.renewer.reschedule(claim_state)

@@ -22,8 +22,8 @@ LeaseState = Literal["HELD", "UNSURE", "LOST", "RELEASED"]
 
 def new_claim_state(session: Session, spec: LockSpec) -> ClaimState:
     """Create the object that tracks one attempt to acquire a lock. Nothing is sent to the server yet."""
-    # The caller has to create the user's lease object before it sends the first request, so that an interrupt leaves no
-    # lock behind.
+    # The caller must wrap the result in a `Lease` before it sends the first request. If an interrupt then abandons the
+    # attempt, the garbage collection of that `Lease` releases the lock.
     return session.new_claim_state(spec.turnstile, spec.weight, spec.ttl_s, spec.renew, spec.max_hold_s, spec.payload)
 
 
@@ -36,7 +36,8 @@ async def acquire(session: Session, claim_state: ClaimState, strategy: Strategy,
     try:
         await strategy.take(session, claim_state, give_up_at)
     except HoldfastError:
-        # The caller has waited long enough, so try the release only once. It is repeated in the background.
+        # Acquiring failed, so remove this client from the lock's queue. Try only once, to avoid delaying the caller
+        # further; any retries happen in the background.
         await session.undo(claim_state, 0.0)
         raise
     except BaseException:
@@ -83,10 +84,10 @@ def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[An
 
 
 def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, in_block: bool) -> Strategy:
-    """Return the waiting strategy with which the current thread or task should acquire the lock ``spec``.
+    """Choose how the current thread or task should wait for the lock that ``spec`` describes, and return that strategy.
 
-    If it already holds the lock and would deadlock, raise `Misuse`, or `AcquireTimeout` if the call has a timeout and
-    is not entering a ``with`` block (``in_block``).
+    Raises `Misuse` if the caller already holds the lock and would deadlock by waiting for it. If the call has a timeout
+    and is not the start of a ``with`` block (``in_block`` is false), `AcquireTimeout` is raised instead.
     """
     held = session.held_leases
     own = held.leases(spec.key)
@@ -94,8 +95,8 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
     if not own and not other_side:
         return spec.strategy
     check_timeout(timeout_s)
-    # This thread or task already holds the lock. But if its lease is going to expire by itself, waiting for the
-    # lock again does not deadlock.
+    # This thread or task already holds the lock, so waiting for it would normally deadlock. It does not if the held
+    # lease will expire by itself, so allow the wait in that case.
     if not in_block and any(lease._ends_by_itself for lease in [*own, *other_side]):  # pyright: ignore[reportPrivateUsage]
         return spec.strategy
     if other_side and spec.weight == 1:
@@ -145,8 +146,8 @@ def hand_out(lease: L) -> L:
     """Mark ``lease`` as handed over to the application, and return it. From now on, the lock stays held even if the
     lease object is garbage-collected.
     """
-    # If a lease object is garbage-collected before the user receives it, the acquisition was interrupted, so the lock
-    # is released. `handle` is the weak reference that detects this; dropping it turns that off.
+    # `handle` is a weak reference that releases the lock if the lease object is garbage-collected. That guards against
+    # an interrupt before the application receives the lease, and is no longer needed now.
     lease._claim_state.handle = None  # pyright: ignore[reportPrivateUsage]
     return lease
 
@@ -284,8 +285,8 @@ async def detach(session: Session, claim_state: ClaimState) -> str:
     try:
         status = await session.renew_one(claim_state)
     except BaseException:
-        # The lease could not be prepared for handing to another process, so this process keeps it. Restore the address
-        # at which it receives notifications. The next renewal sends that address to the engine.
+        # The handover to another process has failed, so this process keeps the lease. Restore `inbox`, the address at
+        # which this process receives notifications about it. The next renewal sends that address to the server.
         claim_state.claim = claim_state.claim._replace(inbox=inbox)
         if session.renewer.helper is not None:
             session.renewer.helper.add(claim_state)
@@ -301,9 +302,10 @@ async def detach(session: Session, claim_state: ClaimState) -> str:
 
 
 def parse_detached(session: Session, text: str) -> ClaimState:
-    """Parse the text with which a process hands over a lease.
+    """Parse ``text``, a lease that another process serialized with `Lease.detach`, and return the state for tracking
+    that lease in this process.
 
-    Raises `Misuse` if the text is wrong, or if the lease belongs to another engine.
+    Raises `Misuse` if the text is malformed, or if the lease belongs to a different engine (lock backend).
     """
     try:
         if not text.startswith("hf1."):

@@ -21,7 +21,10 @@ _NAMED = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEY
 
 
 class CalledFunction(NamedTuple):
-    """A function that a lock decorates, with its signature and any arguments that were bound to it in advance."""
+    """A description of a function that is decorated with a lock, used to look up the arguments of each call by name.
+
+    It holds the function, its signature, and any arguments that were already bound, as by `functools.partial`.
+    """
 
     function: Callable[..., Any]
     signature: inspect.Signature

@@ -38,24 +38,24 @@ class CommonLockOptions(TypedDict, total=False):
 class LockOptions(CommonLockOptions, total=False):
     """The options of ``lock()``, ``rwlock()`` and ``semaphore()``.
 
-    - ``timeout_s``: how long ``with``, ``acquire()`` and a decorated function wait. None waits for ever. With another
-      ``on_busy`` than ``wait``, a decorated function does not wait by default.
-    - ``ttl_s``: the length of the lease in seconds. Others wait this long for a holder that died, and a holder that is
-      cut off from the engine may go on for this long. 15 by default.
+    - ``timeout_s``: how long ``with``, ``acquire()`` and a decorated function wait for the lock. None waits for ever.
+      If ``on_busy`` is ``skip`` or ``raise``, a decorated function does not wait by default.
+    - ``ttl_s``: the length of the lease in seconds, 15 by default. Other clients wait this long for a holder that died,
+      and a holder that cannot reach the server may keep working for this long.
     - ``renew``: renew the lease in the background, each time a third of ``ttl_s`` has passed. Without it, the lease
       ends ``ttl_s`` seconds after it was acquired.
     - ``max_hold_s``: end the lease after this time, even if it could be renewed, in case the holder is stuck.
     - ``strategy``: how to wait: `Queue` (the default), `Spin`, `Poll`, `Backoff` or `Adaptive`.
     - ``reentrant``: let the thread or task that holds the lock acquire it again.
     - ``on_busy``: what a decorated function does if the lock is taken: ``wait``, ``skip`` (return None) or ``raise``.
-    - ``on_unsure``: what `Lease.ensure_held` does after a failed renewal: ``pass`` until the lease expires, or
-      ``raise``.
+    - ``on_unsure``: what `Lease.ensure_held` does after a failed renewal: ``pass`` (succeed until the
+      lease expires) or ``raise``.
     - ``cancel_on_lost``: (asyncio and trio) cancel the body of ``async with`` if the lease is lost. True by default.
-    - ``sticky``: (``lock()`` only) keep the lease after its release until another client wants it, so that this client
-      can acquire it again without a round trip. All these acquisitions share one token, so it fences nothing outside
-      holdfast.
-    - ``batch_s``: (sticky) how long this client may go on acquiring the lock once another client wants it. 0 by
-      default.
+    - ``sticky``: (``lock()`` only) keep the lease after a release until another client wants the lock, so that this
+      client can acquire it again without a round trip. All these acquisitions get the same fencing token, so the token
+      cannot be used for fencing outside holdfast.
+    - ``batch_s``: (with ``sticky``) how long this client may go on acquiring the lock once another
+      client wants it. 0 by default.
     - ``payload``: bytes that ``holdfast status --json`` and ``members()`` show beside the holder.
     """
 
@@ -104,7 +104,7 @@ class LockSpec:
 
 
 def mutex(engine: Capabilities, name: str, options: dict[str, Any]) -> LockSpec:
-    """Return the settings of a lock that one client holds at a time."""
+    """Validate the name and the options of an exclusive lock, and return them as a `LockSpec`."""
     return _checked(engine, Turnstile("lock", check_name(name), 1), 1, options)
 
 
@@ -212,7 +212,7 @@ def ttl_of(engine: Capabilities, ttl_s: float | None) -> float:
 
 def check_ttl(engine: Capabilities, ttl_s: float, option: str = "ttl_s") -> None:
     """Raise `Misuse` unless the lease length ``ttl_s`` is between the engine's minimum and one year."""
-    # `option` is the name of the setting for the message.
+    # `option` is the name by which the error message refers to the setting.
     if not _is_number(ttl_s) or not engine.min_ttl_s <= ttl_s <= 86_400 * 366:
         raise Misuse(
             f"{option} must be {engine.min_ttl_s:g} seconds or more on {engine.engine} (and at most a year), not "

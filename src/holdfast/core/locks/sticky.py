@@ -37,10 +37,10 @@ class StickyLeases:
         self._kept: dict[str, KeptLease] = {}
 
     def reuse(self, use: StickyUse, spec: LockSpec) -> bool:
-        """Try to reacquire a sticky lock without I/O, using the lease that this client kept after the last release.
+        """Try to reacquire a sticky lock without contacting the server, and return whether that succeeded.
 
-        Return False if no lease was kept, or if it is in use, close to expiry, or due to be
-        released for another client.
+        A client keeps the lease of a sticky lock after the application releases it. Reusing the lease fails if there is
+        none, or if it is in use, close to expiry, or about to be given up for another client.
         """
         with self.session.mutex:
             kept = self._kept.get(spec.key)
@@ -61,7 +61,9 @@ class StickyLeases:
         return True
 
     async def acquire(self, use: StickyUse, spec: LockSpec, timeout_s: float | None) -> None:
-        """Acquire a sticky lock, after waiting until no other thread or task of this client uses it."""
+        """Acquire a sticky lock, that is, one whose lease the client keeps between uses. First wait until no other
+        thread or task of this client is using it.
+        """
         # The lease that the client kept from the last use is reused if possible; otherwise a new one is requested.
         # Raises `AcquireTimeout`, `Unavailable` or `Misuse`.
         check_timeout(timeout_s)
@@ -112,7 +114,10 @@ class StickyLeases:
             return False
 
     async def _wait(self, use: StickyUse, spec: LockSpec, deadline: float) -> None:
-        """Wait until the threads or tasks ahead of this one have released the lock. Raises `AcquireTimeout`."""
+        """Wait until the threads or tasks of this client that asked for the lock earlier have released it.
+
+        ``use`` is the caller's attempt to acquire the lock. Raises `AcquireTimeout` if ``deadline`` passes first.
+        """
         self._report(use, spec, "waiting")
         while not self._is_user(use):
             if await self.session.runtime.wait_signal(use.mailbox, deadline) is None:
@@ -121,8 +126,8 @@ class StickyLeases:
                 )
 
     def _is_user(self, use: StickyUse) -> bool:
-        # When one thread passes the lease to the next, it wakes that thread before it updates `user`. Take the
-        # mutex to wait for that update.
+        # A thread that hands the lease to the next thread wakes it first, and only then sets `user`. It holds the mutex
+        # for both steps, so take the mutex here to avoid reading the old value.
         with self.session.mutex:
             return use.kept_lease.user is use
 
@@ -157,14 +162,14 @@ class StickyLeases:
 
     async def _new_claim_state(self, use: StickyUse, spec: LockSpec, deadline: float) -> ClaimState:
         if not self.session.listening:
-            # The client keeps this lock after use until another client wants it, and only a
-            # notification can tell it so.
+            # After a release, the client keeps this lock for reuse until another client asks for it. It learns of such
+            # a request from a notification, so start listening for notifications.
             await self.session.listen(deadline)
         claim_state = leases.new_claim_state(self.session, spec)
         use.claim_state, claim_state.life = claim_state, use.life
         use.kept_lease.batch_s = spec.batch_s or 0.0
-        # Remember the lock request before it is sent, so that the lock can still be released if the caller is
-        # interrupted (by Ctrl-C, for example).
+        # Store the lock request before sending it, so that the lock can still be released if the caller is
+        # interrupted, for example by Ctrl-C.
         use.kept_lease.keep(claim_state)
         with self.session.mutex:
             if len(self._kept) > MOST_KEPT:
@@ -240,8 +245,8 @@ class StickyBase(LeaseBase):
             return
         use.is_ending = True
         if not hasattr(use, "claim_state"):
-            # The caller never got the lock: its attempt to acquire it was interrupted, and then interrupted a second
-            # time. Cancel that attempt in the background.
+            # The caller never got the lock, but its request may still be pending because an interrupt cut the clean-up
+            # short. Cancel the request in the background.
             orphan(None, functools.partial(use.kept_lease.cancel_use, use))
         elif not use.claim_state.ended:
             orphan(use.claim_state, functools.partial(use.kept_lease.end_use, use))

@@ -51,18 +51,20 @@ class Queue:
         listened = session.listening
         status = await session.enter(claim_state, nowait=False, give_up_at=deadline)
         if status.state is not State.ADMITTED and (await session.listen(deadline) or not listened):
-            # The lock may have been granted before this client subscribed to notifications,
-            # so ask for the status again.
+            # This client has only just subscribed to notifications, so it may have missed the one that grants the lock.
+            # Ask the server for the current status.
             status = await session.renew_one(claim_state, deadline)
-        # If an earlier request got no reply, a notification that grants the lock may refer to an expired queue entry
-        # with the same id. In that case, do not rely on notifications alone.
+        # `trusts` says whether to believe a "lock granted" notification without asking the server. After a request that
+        # got no reply, such a notification may be meant for an earlier, expired queue entry with the same id.
         trusts = not claim_state.unknown
         while status.state is not State.ADMITTED:
             if status.state is not State.WAITING:
-                # Queue again, because the client's place in the queue expired during a long pause,
-                # or the engine lost its data.
+                # This client is no longer in the lock's queue, so join it again. Either its entry expired during a long
+                # pause, or the server lost its data.
                 status = await session.enter(claim_state, nowait=False, give_up_at=deadline)
-                trusts = False  # a delayed "lock granted" notification could refer to the expired request
+                # From now on, confirm each "lock granted" notification with the server, because it could be a delayed
+                # one for this client's previous place in the queue.
+                trusts = False
                 continue
             signal = await session.runtime.wait_signal(claim_state.mailbox, deadline)
             if signal is None:
@@ -111,11 +113,11 @@ class Spin:
 
 @dataclass(frozen=True, slots=True)
 class Poll:
-    """A way to wait for a lock: try again every ``interval_s`` seconds.
+    """A waiting strategy that tries to acquire the lock again every ``interval_s`` seconds.
 
-    Cost: at an interval of 0.1 s, each waiting client uses 0.3 % of a core. It notices a free lock after half an
-    interval on average. If many clients want the lock, it passes from one to another only a few times a second, where
-    `Queue` manages hundreds, and some clients wait for seconds.
+    At an interval of 0.1 s, each waiting client uses 0.3 % of a CPU core. On average, it notices a free lock after half
+    an interval. Under heavy contention, the lock changes hands only a few times a second, and some clients wait for
+    seconds. With the `Queue` strategy, it changes hands hundreds of times a second.
     """
 
     interval_s: float = 0.1
@@ -164,14 +166,15 @@ class Backoff:
 
 @dataclass(frozen=True, slots=True)
 class Adaptive:
-    """A way to wait for a lock: a few quick attempts, then like `Queue`.
+    """A strategy for waiting for a lock: try a few times in quick succession, and then join the
+    lock's queue as `Queue` does.
 
-    This saves time if the holder is about to release the lock. There are up to ``most_asks`` attempts within ``spin_s``
-    seconds. Meanwhile the client is not in the queue, so a later client may get in before it.
+    This saves time if the holder is about to release the lock. The client makes up to ``most_asks`` attempts within
+    ``spin_s`` seconds. Meanwhile it is not in the queue, so a later client may overtake it.
 
-    Cost: one command for each failed attempt, besides the cost of `Queue`. If others always wait, that makes four
-    commands each time that the lock passes to another client. It saves a wake-up if the lock is held for less than a
-    round trip and hardly anybody waits.
+    Each failed attempt costs one server command on top of the cost of `Queue`. If other clients are always waiting, the
+    total is four commands each time the lock changes hands. If the lock is held for less than a round trip and is
+    rarely contended, the client avoids having to sleep and be woken.
     """
 
     spin_s: float = 0.001
@@ -195,7 +198,7 @@ class Adaptive:
         for _ in range(self.most_asks):
             if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is State.ADMITTED:
                 return
-            # The holder may be a thread or task of this process, so let the others run.
+            # Yield to other threads and tasks, because one of them may hold the lock and be about to release it.
             await runtime.sleep(0.0)
             if runtime.now() >= spin_until:
                 break

@@ -81,10 +81,10 @@ class Assigner(PartitionObserver):
         self._ttl_s = ttl_s if engine.ttl_s is not None else max(engine.min_ttl_s, min(ttl_s, LOCK_TTL_S))
 
     def act_at(self) -> float:
-        """Return the time at which this process should next reassign the partitions, or check on
-        those that are changing owner.
+        """Return the time at which this process should next reassign the partitions among the processes, or check on
+        partitions that are changing owner.
 
-        Another process may do the work first.
+        By that time, another process may already have done so.
         """
         return min(self._make_at(), self.transfers.check_at if self._outdated_since == NEVER_S else NEVER_S)
 
@@ -94,13 +94,13 @@ class Assigner(PartitionObserver):
     def _due_at(self) -> float:
         if self._outdated_since < NEVER_S:
             if self._is_deserted:
-                # No partition has an owner at the moment, so assign them at once instead of waiting
-                # for more processes to join.
+                # No partition has an owner at the moment. A new assignment is therefore due at once, without the usual
+                # wait for more processes to join.
                 return self._outdated_since
             return max(self._outdated_since, min(self._quiet_at, self._outdated_since + QUIET_MOST_S))
         if self._epoch != self.known.epoch:
-            # This process knows only which partitions it was given itself in the latest assignment. Without the full
-            # assignment, it cannot reassign the partitions of absent processes.
+            # This process has read only its own part of the latest assignment of partitions. It would need the whole
+            # assignment to reassign the partitions of absent processes, so it schedules nothing.
             return NEVER_S
         return min((self._away_since[worker.name] + worker.grace_s for worker in self.known.away()), default=NEVER_S)
 
@@ -111,8 +111,8 @@ class Assigner(PartitionObserver):
         now = self._session.runtime.now()
         if self._make_at() <= now:
             if not self._is_fresh:
-                # Reading the current list of processes takes time, so do it before acquiring the lock under which
-                # partitions are reassigned.
+                # The cached list of the group's processes may be outdated. Reloading it takes time, so do that now
+                # rather than while holding the lock that guards the reassignment of partitions.
                 self._list_at = 0.0
                 await self.look()
                 if self._make_at() > self._session.runtime.now():
@@ -134,7 +134,9 @@ class Assigner(PartitionObserver):
         await self._assign(claim_state, change, why)
 
     async def store_loads(self, loads: Mapping[int, float | None]) -> None:
-        """Write the loads of some partitions into the assignment. Its owners, epoch and history stay the same."""
+        """Save the reported ``loads`` (how much work each partition causes) in the stored assignment of partitions to
+        processes. No partition changes its owner, and the assignment's version (epoch) and history stay the same.
+        """
         session = self._session
         claim_state = session.new_claim_state(self._lock, 1, self._ttl_s)
         await leases.acquire(session, claim_state, Queue(), None)
@@ -178,8 +180,11 @@ class Assigner(PartitionObserver):
                 await session.release(claim_state)
 
     async def _write(self, opening: cells.CellOpening, assignment: Assignment) -> bool:
-        """Store ``assignment`` on the engine. Return whether each member's partitions were also stored separately,
-        which is done for large groups, so that most members need not read the whole assignment.
+        """Save ``assignment``, which says which process owns each partition, on the server. ``opening`` is
+        the handle for writing it.
+
+        In a large group, also save a separate list of partitions for each process, so that most of them need not read
+        the whole assignment. Return whether these lists were saved.
         """
         has_shares = sum(bool(worker.id) for worker in assignment.workers) > intervals.WATCHERS
         changes = stored_shares.written(assignment, opening.version + 1) if has_shares else []
@@ -264,11 +269,10 @@ async def prefer(
     change: Callable[[Preference], Preference],
     why: str,
 ) -> Assignment:
-    """Update a process's preference (its weight, and the partitions that it declines), and reassign
-    the partitions accordingly.
+    """Change a process's preference about which partitions it gets, and reassign the group's partitions accordingly.
 
-    ``change`` takes the old preference and returns the new one. ``last`` is used as the old preference if none
-    is stored for the process.
+    A preference consists of the process's weight and the partitions that it declines. ``change`` takes the old
+    preference and returns the new one. ``last`` serves as the old preference if none is stored for the process.
     """
 
     def preferring(known: Assignment) -> Assignment:

@@ -35,12 +35,12 @@ UNREPORTED = -1.0
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """Which process should own each partition.
+    """A mapping from partitions to the processes that should own them.
 
-    ``places`` has one number for each partition: the index of its owner in ``workers``, or `NOBODY`. ``epoch`` is the
-    number of this assignment, which rises with each new one. ``history`` has the last changes. ``preferences`` has what
-    present members have asked for. ``loads`` has the reported load of each partition or None, and is empty if no
-    partition has one.
+    ``places`` has one number for each partition: the index of its owner in ``workers``, or `NOBODY`. ``epoch`` is a
+    version number, which rises with each new assignment. ``history`` lists the most recent changes. ``preferences`` has
+    the weight that each current process has asked for, and the partitions that it has declined. ``loads`` has the
+    reported load of each partition or None, and is empty if no load was reported.
     """
 
     places: tuple[int, ...]
@@ -63,7 +63,7 @@ class Assignment:
         return set()
 
     def by_name(self) -> dict[str, list[int]]:
-        """Return the name of each process with the partitions that it should own."""
+        """Return a dict that maps the name of each process to the partitions that it should own."""
         found: dict[str, list[int]] = {worker.name: [] for worker in self.workers}
         for partition, place in enumerate(self.places):
             if place != NOBODY:
@@ -124,24 +124,28 @@ class Assignment:
         return found
 
     def load_of(self, partition: int) -> float | None:
-        """Return the reported load of a partition, or None if it has none."""
+        """Return the load (amount of work) that was reported for a partition, or None if none was reported."""
         return self.loads[partition] if self.loads else None
 
     def with_loads(self, reports: Mapping[int, float | None]) -> Assignment:
-        """Record the loads of some partitions. The owners stay the same."""
+        """Return a copy of this partition assignment with updated load figures. ``reports`` maps partition numbers to
+        their new loads. No partition changes its owner.
+        """
         loads = list(self.loads or [None] * len(self.places))
         for partition, load in reports.items():
             loads[partition] = load
         return replace(self, loads=tuple(loads) if any(load is not None for load in loads) else ())
 
     def is_uneven(self) -> bool:
-        """Return whether partitions would move if they were divided again among the same processes."""
+        """Return whether this assignment of partitions to processes is unbalanced, meaning that recomputing it for the
+        same processes would move some partitions.
+        """
         present = [worker for worker in self.workers if worker.id]
         return bool(self.renewed(present, [worker.name for worker in self.away()]).moved(self))
 
     def renewed(self, present: Sequence[Worker], may_return: Sequence[str] = ()) -> Assignment:
-        """Return the next assignment of partitions, in which they are redistributed among
-        the processes in ``present``.
+        """Return a new version of this assignment that redistributes the partitions among ``present``, the processes
+        that are now in the group.
         """
         # `may_return` names processes that have left the group but may come back. Their
         # partitions stay reserved for them.
@@ -208,7 +212,8 @@ class Assignment:
             Preference(member, weight, tuple(declined)) for member, weight, declined in fields.get("preferences", ())
         )
         history = tuple(changes.load(fields["history"]))
-        # A float of 32 bits has six exact digits, and rounding to them turns 0.10000000149 into 0.1 again.
+        # The loads are stored as 32-bit floats, which are exact to six digits. Round them to six digits, so that 0.1 is
+        # not read back as 0.10000000149.
         loads = tuple(
             None if one == UNREPORTED else float(f"{one:.6g}") for one in _unpacked("f", fields.get("loads", ""))
         )

@@ -31,9 +31,11 @@ def balance(
     refusals: Refusals,
     loads: Sequence[float | None],
 ) -> list[int]:
-    """Divide partitions among processes so that the load of each follows its weight, and move few partitions."""
-    # `loads` has the load of each partition, or None if it is unknown; at least one is above 0. The other arguments and
-    # the result are those of `share_out`. An absent worker keeps its partitions and gets no others.
+    """Assign partitions to ``workers`` so that each worker's load is proportional to its weight, while moving few
+    partitions. Return the new owner of each partition, as an index into ``workers``.
+    """
+    # `loads` has the load of each partition, or None where it is unknown; at least one load is above 0. See `share_out`
+    # for the other arguments. A worker that is temporarily absent keeps its partitions, but gets no new ones.
     sizes = counted(loads)
     places = [NOBODY if place in refusals.get(at, ()) else place for at, place in enumerate(current)]
     fleet = _Fleet(places, sizes, workers, refusals)
@@ -45,14 +47,21 @@ def balance(
 
 
 def counted(loads: Sequence[float | None]) -> list[float]:
-    """Return the load that each partition counts for. A partition without a report counts as an average one."""
+    """Return the load to assume for each partition when balancing them, given their reported ``loads``.
+
+    A partition that has no reported load (None) is assumed to have the average load.
+    """
     reported = [load for load in loads if load is not None]
     average = sum(reported) / len(reported)
     return [average if load is None else max(load, IDLE * average) for load in loads]
 
 
 class _Fleet:
-    """The present workers with their partitions and levels. Its methods change the list ``places`` in place."""
+    """The live workers and their partitions, while partitions are moved between them to balance their load.
+
+    A worker's level is the total load of its partitions divided by its weight. ``places`` lists the owner of each
+    partition, and is modified in place.
+    """
 
     def __init__(
         self, places: list[int], sizes: Sequence[float], workers: Sequence[Worker], refusals: Refusals
@@ -61,7 +70,8 @@ class _Fleet:
         self._zones = [worker.zone for worker in workers]
         self._weights = {number: worker.weight for number, worker in enumerate(workers) if worker.id}
         self._most_weight = max(self._weights.values(), default=1)
-        # Each worker's partitions as (size, partition), and all workers as (level, worker). Both are kept sorted.
+        # `_owned` maps each worker to a sorted list of its partitions, as (size, partition) pairs. `_ranking`, below,
+        # lists the workers sorted by level, which is a worker's total load divided by its weight.
         self._owned: dict[int, list[tuple[float, int]]] = {number: [] for number in self._weights}
         for size, partition in sorted(zip(sizes, range(len(sizes)), strict=True)):
             if places[partition] in self._owned:
@@ -70,7 +80,11 @@ class _Fleet:
         self._ranking = sorted((level, number) for number, level in self._levels.items())
 
     def place(self, partitions: Sequence[int], former_zones: Sequence[str]) -> None:
-        """Give each ownerless partition to the least busy worker, or to one in its former zone that has room for it."""
+        """Assign each of the unowned ``partitions`` to the least busy worker.
+
+        A worker in the zone where the partition was before (see ``former_zones``) is preferred, if the
+        partition would not overload it.
+        """
         if not self._weights:
             return
         total = sum(level * self._weights[number] for level, number in self._ranking)
@@ -96,7 +110,9 @@ class _Fleet:
     def even_out(self) -> None:
         """Move partitions away from the busiest workers until no move is worthwhile."""
         has_moved = True
-        while has_moved:  # a worker that had nothing to give may have something after the moves of others
+        # Repeat until a whole pass moves nothing, because one move can make another worthwhile for a
+        # worker that was already checked.
+        while has_moved:
             has_moved = False
             done: set[int] = set()
             while len(done) < len(self._ranking):
@@ -108,20 +124,24 @@ class _Fleet:
                     done.add(giver)
 
     def _best_move(self, giver: int, margin: float) -> tuple[int, int] | None:
-        """Return a partition of ``giver`` and the least busy worker that can take it, or None if there is none.
+        """Choose a partition to move away from the worker ``giver``, and the least busy worker that can take it. Return
+        ``(partition, taker)``, or None if no move helps.
 
-        The taker's new level, multiplied by ``margin``, has to be below the giver's present level.
+        A worker's level is its load divided by its weight. A move is allowed only if the taker's new level, multiplied
+        by ``margin``, is below the giver's current level.
         """
         owned, level, weight = self._owned[giver], self._levels[giver], self._weights[giver]
         limit = level / margin
         if owned and owned[-1][0] / weight * min(margin, NEARLY_ALONE) >= level:
-            # One partition is nearly all of the load, so moving the others away would gain nearly nothing.
+            # This worker's largest partition causes nearly all of its load. Consider moving only that one, since moving
+            # the smaller ones would hardly help.
             owned = owned[-1:]
         for taker_level, taker in self._ranking:
             if not owned or owned[0][0] >= (limit - taker_level) * self._most_weight:
                 break
             room = (limit - taker_level) * self._weights[taker]
-            ideal = (level - taker_level) / (1 / weight + 1 / self._weights[taker])  # would make both levels equal
+            # Moving the load `ideal` would leave both workers equally busy for their weights.
+            ideal = (level - taker_level) / (1 / weight + 1 / self._weights[taker])
             middle, end = bisect_left(owned, (min(ideal, room),)), bisect_left(owned, (room,))
             options: list[tuple[float, int]] = []
             for indexes in (range(middle - 1, -1, -1), range(middle, end)):

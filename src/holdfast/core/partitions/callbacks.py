@@ -44,7 +44,9 @@ class PartitionEvent(NamedTuple, Generic[L]):
 
 @dataclass(slots=True, eq=False)
 class HeldPartition(Generic[L]):
-    """A partition of shared work that this process currently owns, with its lease and the phase of its ownership."""
+    """A partition of shared work that this process owns, with its lease. ``phase`` says whether the process is taking
+    it over, working on it, or giving it up.
+    """
 
     # `phase` is `assigning` until the application has handled the notification that it gained the partition. It is then
     # `owned`, and becomes `leaving` when the partition has to be given up.
@@ -74,8 +76,8 @@ class PartitionCallbacks(Generic[L]):
         self._on_revoked = on_revoked
         self._wake = wake
         self._waiting: deque[HeldPartition[L]] = deque()
-        # Maps each partition whose callback is running to the callback's start time. A slow callback is removed, so
-        # that another one may start.
+        # Maps each partition whose callback is running to the time at which the callback started. The entry of a slow
+        # callback is dropped while it still runs, so that it does not keep other callbacks from starting.
         self._running: dict[HeldPartition[L], float] = {}
         self._finished: deque[HeldPartition[L]] = deque()
         self._stream: deque[tuple[HeldPartition[L], PartitionEvent[L]]] | None = None
@@ -100,11 +102,11 @@ class PartitionCallbacks(Generic[L]):
             self._start_callbacks()
 
     def take_finished(self) -> list[HeldPartition[L]]:
-        """Return the partitions whose latest event (gained or lost) the application has finished
-        handling since the last call.
+        """Return the partitions for which the application has finished handling a "gained" or "lost" event. Only events
+        that were finished since the previous call of this method are included.
         """
-        # An event counts as handled once its callback has returned or, if the application iterates over the events,
-        # once it has asked for the next one.
+        # An event counts as handled once its callback has returned. If the application iterates over the events
+        # instead, an event counts as handled when the application asks for the next one.
         if self._reader_left and self._stream is not None:
             while self._stream:
                 self._finished.append(self._stream.popleft()[0])
@@ -121,8 +123,8 @@ class PartitionCallbacks(Generic[L]):
 
     @property
     def check_at(self) -> float:
-        # Return the time at which the oldest running callback will have run for `SLOW_S` seconds. Callbacks that slow
-        # no longer count towards the limit on concurrent callbacks, so a queued one can start then.
+        # Return the next time at which a queued callback may be able to start. A callback that has run for `SLOW_S`
+        # seconds stops counting towards the concurrency limit, so this is when the oldest running one reaches that age.
         return next(iter(self._running.values())) + SLOW_S if self._waiting and self._running else NEVER_S
 
     def forget(self, held: HeldPartition[L]) -> None:
@@ -131,8 +133,8 @@ class PartitionCallbacks(Generic[L]):
             self._waiting.remove(held)
 
     def leave(self) -> None:
-        # Note whether `leave` was called by the thread or task that iterates over the partition events. If so, it will
-        # never ask for the next event, so nothing may wait for that.
+        # Record whether the caller is the thread or task that iterates over the partition events. Normally a partition
+        # is given up only once that iterator asks for its next event, which it will never do after calling `leave`.
         self._reader_left = self._reader is self._runtime.local_values()
 
     def close(self) -> None:
@@ -171,9 +173,10 @@ class PartitionCallbacks(Generic[L]):
     # The following methods serve users who iterate over `events()` instead of passing callbacks.
 
     def start_stream(self) -> bool:
-        """Report gained and lost partitions as a stream of events from now on.
+        """Start queueing an event whenever this process gains or loses a partition, for the application to iterate
+        over. Return False if this was started before.
 
-        Raises `Misuse` if the user gave callbacks.
+        Raises `Misuse` if the application has registered callbacks for these events instead.
         """
         if self._on_assigned is not None or self._on_revoked is not None:
             raise Misuse("join(on_assigned=…, on_revoked=…) and events() cannot be used together; choose one of them")

@@ -16,16 +16,18 @@ MOST_REPEATS = 5
 def share_out(
     current: Sequence[int], former_zones: Sequence[str], workers: Sequence[Worker], refusals: Refusals | None = None
 ) -> list[int]:
-    """Divide partitions among ``workers`` in proportion to their weights, moving as few as possible. Return the
-    new owner of each partition.
+    """Divide partitions among ``workers`` in proportion to their weights, and return the new owner of each partition.
+
+    As few partitions as possible are taken away from their ``current`` owners.
     """
     # `current` has the current owner of each partition: an index into `workers`, or `NOBODY`. The result has the
     # same form. `former_zones` has the zone of each partition's former owner. A partition that moves stays in
     # that zone if possible. `refusals` maps a partition to the workers that refuse it. If all live workers
     # refuse it, it gets no owner.
     places = _divide(current, former_zones, workers, refusals or {})
-    # Refusals can leave a worker above its share, and the next division would round the shares differently. So that
-    # division is made now, before any partition has moved.
+    # A worker can end up with more than its share because others refuse some partitions. The next rebalancing
+    # would then round the shares differently and move partitions again. To avoid that, repeat the division now
+    # until the result is stable.
     for _ in range(MOST_REPEATS if refusals else 0):
         before, places = places, _divide(places, former_zones, workers, refusals or {})
         if places == before:
@@ -48,7 +50,8 @@ def _divide(
         if place != NOBODY and free[place]:
             free[place] -= 1
         elif partition not in refused_by_all:
-            # A partition that every live worker refuses is not moved: it stays unowned, or with its absent owner.
+            # Mark this partition for reassignment. This is skipped if every live worker has declined the partition: it
+            # then stays unowned, or with an owner that is temporarily absent.
             places[partition] = NOBODY
             moving.append(partition)
     for partition in [partition for partition in moving if partition in refusals]:
@@ -73,13 +76,13 @@ def _divide(
 def _place_refused(
     partition: int, places: list[int], free: list[int], present: Sequence[int], refusals: Refusals
 ) -> None:
-    """Assign a partition that some processes have declined to one of the processes that accept it.
+    """Find an owner for a partition that some processes have refused, among the ``present`` processes that have not.
 
-    ``places`` (the owner of each partition) and ``free`` (how many more partitions each process should
-    get) are updated in place.
+    ``refusals`` maps partitions to the processes that refuse them. ``places`` has the owner of each partition, and
+    ``free`` says how many more partitions each process should get. Both are updated in place.
     """
-    # If all processes that accept the partition already have their full share, one of them takes it and
-    # gives another partition away.
+    # It may be that every process willing to take this partition already has its full share. One of them then takes it
+    # anyway, and passes one of its other partitions on to a process that has room.
     able = [number for number in present if number not in refusals[partition]]
     heir = max(able, key=free.__getitem__)
     places[partition] = heir
@@ -97,7 +100,9 @@ def _place_refused(
 
 
 def _shares(total: int, owned: Sequence[int], workers: Sequence[Worker]) -> list[int]:
-    """Return how many of the ``total`` partitions each of ``workers`` should own, in proportion to its weight."""
+    """Divide ``total`` partitions among ``workers`` in proportion to their weights, and
+    return how many each should own.
+    """
     # `owned` lists how many partitions each worker owns now. A worker that has temporarily left the
     # group gets no additional ones.
     shares = [0] * len(workers)
@@ -114,8 +119,8 @@ def _shares(total: int, owned: Sequence[int], workers: Sequence[Worker]) -> list
             sharing.remove(n)
     for n in sharing:
         shares[n] = exact[n][0]
-    # The shares were rounded down, so some partitions are left over. Give these first to workers that already own more
-    # than their share, so that the fewest partitions move.
+    # Each worker's share was rounded down to a whole number of partitions, so some are left over. Prefer to give these
+    # to workers that already own more than their share, so that as few partitions as possible move.
     broken = sorted((n for n in sharing if exact[n][1]), key=lambda n: (owned[n] <= shares[n], -exact[n][1]))
     for n in broken[: total - sum(shares)]:
         shares[n] += 1

@@ -44,8 +44,10 @@ REPORT_S, REPORTS_PER_S = 5.0, 1.0
 
 
 def act_delay_s(rank: int) -> float:
-    """Return how many seconds a process waits before it reassigns the partitions itself. The delay lets processes that
-    joined earlier do it first.
+    """Return how many seconds a process should wait, after the membership of its group has changed, before
+    it reassigns the partitions.
+
+    ``rank`` is its position in the order of joining. Processes that joined earlier wait less, so they get to act first.
     """
     # `rank` is the process's position in the order of joining the group. The most senior process,
     # which joined first, has rank 0.

@@ -24,9 +24,10 @@ different times, so a load that rises everywhere looks uneven until each of them
 
 
 class LoadReporter:
-    """Collects the loads of one member's partitions, stores them regularly, and has them evened out.
+    """A collector of the load figures that the application reports for this process's partitions. It saves them on the
+    server regularly, and triggers a rebalancing if the load stays uneven among the processes.
 
-    ``due_at`` is when `check` has to be called. ``wake`` is called to have that done earlier.
+    The caller must call `check` at the time ``due_at``. This object calls ``wake`` to request an earlier check.
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, assigner: Assigner, wake: Callable[[], None]) -> None:
@@ -35,16 +36,20 @@ class LoadReporter:
         self._turnstile = turnstile
         self._assigner = assigner
         self._wake = wake
-        self._reports: dict[ClaimState, tuple[int, float | None]] = {}  # the partition and its load, by its claim
-        self._stored: set[ClaimState] = set()  # the claims for which a report has been stored
+        # Maps the lease on each of this process's partitions to (partition number, reported load).
+        self._reports: dict[ClaimState, tuple[int, float | None]] = {}
+        # These are the partition leases for which this process has already stored a load report on the server.
+        self._stored: set[ClaimState] = set()
         self._uneven_checks = 0
 
     def report(self, partition: int, claim_state: ClaimState, load: float | None) -> None:
-        """Remember the load of a partition. In the blocking API, this runs in a thread of the user."""
+        """Record the ``load`` that the application reports for a partition, to be stored on the server later. In the
+        blocking API, this runs in the application's own thread.
+        """
         if load is not None and not (isinstance(load, int | float) and 0 <= load <= MAX_LOAD):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise Misuse(f"load must be a number from 0 to {MAX_LOAD:g}, or None to forget it, not {shown(load)}")
         engine = self._session.engine.capabilities
-        most = engine.max_value_bytes * 3 // 4 // BYTES_PER_PARTITION  # the rest is for the members and the history
+        most = engine.max_value_bytes * 3 // 4 // BYTES_PER_PARTITION  # leave a quarter for other data
         if self._turnstile.capacity > most:
             raise Unsupported(
                 f"the {engine.engine} engine can store the loads of at most {most} partitions, and "
@@ -56,7 +61,11 @@ class LoadReporter:
             self._wake()
 
     async def check(self) -> None:
-        """Store the reports if that is due and they have changed. Assign the partitions if the load stays uneven."""
+        """Save the loads that this process has reported for its partitions, if a save is due and they have changed.
+
+        If the load stays unevenly spread over the group's processes for several checks in a
+        row, reassign the partitions.
+        """
         now, assigner = self._session.runtime.now(), self._assigner
         if self.due_at == NEVER_S and self._reports:
             self._plan(now)
@@ -70,7 +79,8 @@ class LoadReporter:
             return
         self._plan(now)
         loads = dict(reports.values())
-        # A first report is always stored, since this member may not have read what the last owner stored.
+        # Always store the first load report for a newly acquired partition, even if it looks unchanged. This process
+        # may not have read the load that the partition's previous owner stored.
         if self._uneven_checks or reports.keys() - self._stored or self._has_changed(loads):
             await assigner.store_loads(loads)
             self._stored = set(reports)
@@ -83,7 +93,11 @@ class LoadReporter:
         self.due_at = now + intervals.report_s(len(self._assigner.known.workers))
 
     def _has_changed(self, loads: Mapping[int, float | None]) -> bool:
-        """Return whether these loads differ noticeably from the stored ones, which an earlier release may drop."""
+        """Return whether ``loads``, the reported load of each partition, differ enough from the
+        stored loads to be saved again.
+
+        The stored loads can also go missing, because an older release of holdfast may drop them.
+        """
         pairs = [(load, self._assigner.known.load_of(partition)) for partition, load in loads.items()]
         if any((new is None) != (old is None) for new, old in pairs):
             return True

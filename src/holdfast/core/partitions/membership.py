@@ -80,7 +80,8 @@ class Participant(NamedTuple):
 
 
 def member_turnstile(engine: Capabilities, name: str, count: int, ttl_s: float) -> Turnstile:
-    """Return the membership queue that processes join in order to share ``count`` partitions among themselves.
+    """Return the `Turnstile` that identifies the group of processes which share the ``count`` partitions called
+    ``name``. Processes join this group in order to get partitions.
 
     Raises `Misuse` for invalid arguments, and `Unsupported` if the engine does not support partitions.
     """
@@ -129,7 +130,7 @@ def check_weight(weight: int) -> None:
 
 
 def members_of(snapshot: Snapshot) -> list[tuple[ClaimView, MemberInfo]]:
-    # A normal member's entry has weight 0. A nonzero weight marks a member that is leaving, which is left out.
+    # A member signals that it is leaving the group by an entry with a nonzero weight. Skip such entries.
     return [(claim, MemberInfo.load(claim.payload)) for claim in snapshot.admitted if not claim.weight]
 
 
@@ -225,8 +226,8 @@ class Membership:
 
     async def retire(self) -> None:
         """Announce that this process is leaving, so that others get its partitions."""
-        # The process keeps an entry in the group, but is no longer listed as a member. While the group has any entry,
-        # nobody can join it with a different number of partitions.
+        # The process is no longer listed as a member, but keeps a placeholder entry in the group. As long as the group
+        # has an entry, the server rejects processes that try to join with a different number of partitions.
         if self._claim_state is None or self._claim_state.ended:
             return
         info = self._info._replace(name=self.worker, payload=b"")

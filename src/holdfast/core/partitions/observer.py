@@ -51,16 +51,15 @@ def loaded(value: bytes | None, count: int) -> Assignment:
 
 
 class PartitionObserver:
-    """One process's view of the group that shares a set of partitions: who its members are, and which of them
-    should own which partition.
+    """One process's view of a group of processes that divide a set of partitions among themselves.
 
-    ``member_id`` is this process's id in the group, and ``share`` is the set of partitions that it should
-    own. ``known`` is the last complete assignment of partitions that it read. In a large group, most members
+    ``member_id`` is this process's id in the group, and ``share`` is the set of partitions that it should own.
+    ``known`` is the last full assignment of partitions to members that it read. In a large group, most members
     read only their own share.
 
-    ``preference`` holds the weight that this process asked for and the partitions that it declined. It is kept even
-    after the process's lease has expired and it has dropped out of the group. ``preference_is_missing`` is true if the
-    last assignment was made without it.
+    ``preference`` holds the weight that this process asked for and the partitions that it declined to own. It is kept
+    even if the process drops out of the group because its lease has expired. ``preference_is_missing`` is true if the
+    latest assignment did not take this preference into account.
     """
 
     def __init__(self, session: Session, group: Turnstile, mailbox: Mailbox) -> None:
@@ -70,7 +69,8 @@ class PartitionObserver:
         self.transfers = TransferTracker(session, group.name)
         self.preference = Preference("")
         self.preference_is_missing = False
-        # This is the version of the partition assignment from which ``preference`` was read.
+        # `preference` (this process's weight and declined partitions) is a copy of data in the stored partition
+        # assignment. This is the version of the assignment that it was copied from.
         self._preference_epoch = 0
         self._session = session
         self._group = group
@@ -79,13 +79,14 @@ class PartitionObserver:
         self._watching = False
         self._epoch = 0
         self._present: list[Worker] = []
-        self._members, self._rank = 0, 0  # the number of members, and how many of them joined before this one
+        # The number of processes in the group, and how many of them joined before this process.
+        self._members, self._rank = 0, 0
         self._listed_at = -NEVER_S
         # These are the times at which to reload the list of member processes, and the mapping of partitions to members.
         # A notification can cause an earlier reload.
         self._list_at, self._read_at = 0.0, 0.0
-        # Notifications report that a process may have joined or left the group. This is the arrival time of the oldest
-        # one that has not been handled yet.
+        # This is the arrival time of the oldest unhandled notification that a process may
+        # have joined or left the group.
         self._signalled_at = NEVER_S
         # Normally another member reassigns the partitions when a process joins or leaves. If that has not happened by
         # this time, this member fetches the list of members itself.
@@ -214,21 +215,23 @@ class PartitionObserver:
         self._away_since = {worker.name: self._away_since.get(worker.name, now) for worker in assignment.away()}
 
     def remember_preference(self, assignment: Assignment) -> None:
-        """Keep a copy of this process's preferences (its weight and the partitions it declined) from ``assignment``. Do
-        nothing if the assignment does not list this process.
+        """Save a local copy of the preferences that ``assignment`` stores for this process: its weight, and the
+        partitions that it declines to own.
+
+        Do nothing if the process is not listed in this assignment of partitions.
         """
         if not any(worker.id == self.member_id for worker in assignment.workers):
             return
         if self.preference.member == self.member_id and assignment.epoch < self._preference_epoch:
-            return  # ``assignment`` is outdated: another thread or task has since changed this process's preferences
+            return  # `assignment` is older than the preferences that another thread or task has already saved here.
         stored = assignment.stored_preference(self.member_id)
         self.preference_is_missing = stored is None and not self.preference.is_empty
         if stored is not None:
             self.preference, self._preference_epoch = stored, assignment.epoch
 
     def _store_share(self, found: stored_shares.StoredShare) -> None:
-        """Record which partitions this process should own, according to ``found``, its share of the partition
-        assignment as just read from the server.
+        """Record which partitions this process should own. ``found`` is this process's part of the partition
+        assignment, just read from the server.
         """
         is_new = found.epoch != self._epoch
         self._note_read(found.epoch, found.members)
@@ -251,8 +254,8 @@ class PartitionObserver:
         if epoch != self._epoch:
             self._epoch = epoch
             self._not_before = runtime.now() + intervals.pause_s(members)
-            # The new assignment was made by another process, which also checks that the partitions reach their new
-            # owners. So this process can stop tracking transfers.
+            # Another process has made a new assignment of the partitions. That process now checks that they reach their
+            # new owners, so this one can stop checking.
             self.transfers.forget()
 
     def _note_answered(self) -> None:

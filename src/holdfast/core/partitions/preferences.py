@@ -37,10 +37,10 @@ class PreferenceWriter:
 
     @property
     def due_at(self) -> float:
-        """The time at which this process's stored preferences next need updating, by a call to
-        `restore` or `accept_due`.
+        """The next time at which this process must update its stored preferences about partitions.
 
-        That is at once if they were lost, and otherwise when the first temporary refusal of a partition expires.
+        If the preferences have gone missing from storage, `restore` is due at once. Otherwise `accept_due` is due when
+        the process is next willing to take a partition that it had temporarily declined.
         """
         return 0.0 if self._assigner.preference_is_missing else min(list(self._accept_at.values()), default=NEVER_S)
 
@@ -61,13 +61,16 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.declining(partition), reason)
         finally:
             self._declining.discard(partition)
-            # If `for_s` is short, `accept_due` may have removed this timer before the refusal was even stored. Set the
-            # timer again, so that the partition does not stay declined forever.
+            # `_accept_at` holds the time at which to stop declining each partition. If `for_s` is very short,
+            # that entry may have expired and been removed during the write above. Restore it, or the partition
+            # would stay declined forever.
             self._accept_at.setdefault(partition, accept_at)
 
     async def decline_released(self, partition: int) -> None:
-        """Ask that ``partition`` be assigned to other processes for a while, because the application has released its
-        lease. Do nothing if the application has already declined that partition.
+        """Handle the application's release of the lease on ``partition``: ask that the partition not be assigned
+        to this process for a while.
+
+        Do nothing if the application has already asked not to be given that partition.
         """
         if partition not in self._declining and partition not in self._assigner.preference.declined:
             await self.decline(partition, RELEASED_S, "its lease was released")
@@ -78,24 +81,24 @@ class PreferenceWriter:
         await self._write(lambda preference: preference._replace(weight=weight), f"has weight {weight}")
 
     async def restore(self) -> None:
-        """Store this process's weight and the partitions that it declined again, if they are missing from the
-        stored assignment of partitions.
+        """Write this process's preferences to the shared assignment of partitions again, if they have been lost. The
+        preferences are its weight and the partitions that it declines to own.
 
-        That happens when the process rejoins the group after its lease expired, or when a process running an earlier
-        release of holdfast reassigns the partitions.
+        They are lost when the process rejoins the group after its lease expired, or when an earlier release of
+        holdfast reassigns the partitions.
         """
         assigner, member_id = self._assigner, self._membership.id
         has_new_id = not assigner.preference.is_empty and assigner.preference.member != member_id
         if has_new_id or assigner.preference_is_missing:
             await self._write(lambda preference: preference, "keeps its weight and the partitions that it declined")
-            # Mark the preferences as stored, so that the write is not repeated. This applies even if the partition
-            # assignment omits this process because another one has the same name.
+            # Mark this process's preferences as stored, so that the write is not repeated. Do so even if this process
+            # was left out of the assignment of partitions because another process has the same name.
             assigner.preference, assigner.preference_is_missing = assigner.preference._replace(member=member_id), False
             assigner.invalidate()
 
     async def accept_due(self) -> None:
-        """Make this process willing to own partitions again that it declined for a limited
-        time, once that time is up.
+        """Withdraw this process's temporary refusals to own partitions, where their time is up. Those partitions can
+        then be assigned to it again.
         """
         now = self._session.runtime.now()
         if due := [partition for partition, at in list(self._accept_at.items()) if at <= now]:
@@ -103,7 +106,8 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.accepting(due), why)
             for partition in due:
                 if self._accept_at[partition] <= now:
-                    # A later time means that the user has declined this partition again during the write.
+                    # The period for which this partition was declined is over, so remove its timer. A timer that lies
+                    # in the future is kept: it means that the user has just declined the partition again.
                     del self._accept_at[partition]
 
     async def _write(self, change: Callable[[Preference], Preference], what: str) -> None:

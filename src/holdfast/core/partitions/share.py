@@ -75,7 +75,8 @@ class ShareBase(Generic[L]):
         self._entering: dict[str, tuple[int, ClaimState]] = {}
         self._held: dict[int, HeldPartition[L]] = {}
         self._callbacks = PartitionCallbacks(session.runtime, turnstile.name, on_assigned, on_revoked, self._wake)
-        # True from when the user starts iterating over events until the partitions already owned are reported.
+        # This is set when the user starts to iterate over partition events. It tells the background loop to emit an
+        # event for each partition that this process already owns.
         self._stream_began = False
         self._changes = session.runtime.mailbox()
         self._changed = False
@@ -118,7 +119,9 @@ class ShareBase(Generic[L]):
         await self._preferences.change_weight(weight)
 
     def report_load(self, partition: int, claim_state: ClaimState, load: float | None) -> None:
-        """Remember the load of a partition for the background loop, which stores it."""
+        """Record how busy a partition is (its ``load``), as reported by the application. A background loop later
+        stores the figure on the server.
+        """
         self._loads.report(partition, claim_state, load)
 
     def _refuse_stopped(self) -> None:
@@ -259,14 +262,14 @@ class ShareBase(Generic[L]):
     async def _handle_admission(self, signal: Signal, partition: int, claim_state: ClaimState) -> None:
         state = State.ADMITTED
         is_late = self._session.runtime.now() + self._ttl_s / 3 >= claim_state.deadline
-        # Do not trust the notification if the lease is nearly over, or if it may refer to an earlier attempt. Renew the
-        # lease instead, so that the engine reports whether this process owns the partition.
+        # A "lock granted" notification may be outdated if the lease is about to expire, or if an earlier request got no
+        # reply. In those cases, renew the lease: the server's reply says whether this process owns the partition.
         if signal.kind != model.ADMITTED or is_late or claim_state.unknown:
             try:
                 state = (await self._session.renew_one(claim_state)).state
             except HoldfastError:
-                # If the client no longer tracks this lock request, the request was lost and no further notification
-                # will come, so stop waiting for it.
+                # The renewal failed. If the client has also dropped its request for the partition's lock, that request
+                # is lost and will never be granted, so stop waiting for it.
                 if signal.key not in self._session.claim_states:
                     del self._entering[signal.key]
                     self._session.undo_later(claim_state)
@@ -392,6 +395,6 @@ class ShareBase(Generic[L]):
         """Wait until this process gains or loses a partition, and return the event. Return None if the
         deadline ``until`` passes first.
         """
-        # Asking for the next event confirms the previous one. If that event revoked a partition, the partition is now
-        # released to its next owner.
+        # By asking for the next event, the caller signals that it has finished handling the previous one. If that event
+        # took a partition away from this process, the partition is now released to its next owner.
         return await self._callbacks.read(until)

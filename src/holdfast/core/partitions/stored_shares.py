@@ -28,7 +28,7 @@ class StoredShare(NamedTuple):
     """
 
     # `members` is the number of processes that share the partitions. `rank` is the position of this process among them
-    # in order of joining, starting at 0. It equals `members` if this process has not been assigned any partitions yet.
+    # in order of joining, starting at 0. If the assignment does not include this process yet, `rank` equals `members`.
 
     epoch: int
     members: int

@@ -35,17 +35,19 @@ class TransferTracker:
         self._since = 0.0
 
     def follow(self, opening: CellOpening, assignment: Assignment, moved: Sequence[int], has_shares: bool) -> None:
-        """Start tracking a reassignment of partitions, to find out when the new owners have acquired
-        all partitions in ``moved``.
+        """Start tracking a reassignment of partitions, to measure how long it takes until every partition in ``moved``
+        is held by its new owner process.
         """
-        # `assignment` names the new owners. It is stored on the engine, and `opening` is the handle for updating it
-        # there. `has_shares` is True if the engine also stores a separate list of partitions for each process.
+        # `assignment` says which process should own each partition, and `opening` is the handle for updating its copy
+        # on the server. `has_shares` is True if the server also stores a separate list of partitions for each process.
         self._made, self._moving, self._has_shares = (opening, assignment), set(moved), has_shares
         self._since = self._session.runtime.now()
         self.check_at = self._since + FIRST_S
 
     def forget(self) -> None:
-        """Stop tracking whether reassigned partitions have been acquired by their new owners."""
+        """Stop following the current reassignment of partitions: no longer check whether the moved partitions
+        have reached their new owners.
+        """
         self.check_at = NEVER_S
 
     def arrived(self, partition: int) -> None:
@@ -70,8 +72,8 @@ class TransferTracker:
         step = ChangeStep("every partition is with its owner", self._session.runtime.wall())
         updated = assignment.with_history([*rest, last._replace(steps=(*last.steps, step))])
         with contextlib.suppress(StaleToken):
-            # No lock is needed for this write: if another member has stored a newer partition assignment meanwhile,
-            # it fails with `StaleToken`.
+            # This write needs no lock. If another process has meanwhile stored a newer assignment of partitions, the
+            # write fails with `StaleToken` instead of overwriting it.
             changes = [stored_shares.head(updated, opening.version + 1)] if self._has_shares else []
             await cells.put(self._session, opening, updated.dump(), changes)
 

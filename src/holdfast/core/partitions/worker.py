@@ -30,7 +30,9 @@ class Worker(NamedTuple):
 
 
 class Preference(NamedTuple):
-    """How many and which partitions a process wants."""
+    """One process's preferences about the partitions assigned to it: the relative size of its share, and the
+    partitions that it refuses to own.
+    """
 
     # `member` is the id of the process. `weight`, unless it is None, replaces the weight that the process gave when it
     # joined. `declined` lists the partitions that it cannot handle.
@@ -41,8 +43,8 @@ class Preference(NamedTuple):
 
     @property
     def is_empty(self) -> bool:
-        """Whether this process has no preference about its partitions: it has not asked for a larger or smaller share
-        (a weight), and has declined none.
+        """Whether this process accepts the default distribution of partitions: it has neither requested a weight for
+        its share nor declined any partition.
         """
         return self.weight is None and not self.declined
 

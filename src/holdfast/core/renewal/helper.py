@@ -8,13 +8,16 @@ from ..claim_state import ClaimState
 
 
 class RenewalHelper(Protocol):
-    """A second process that renews a client's leases even while the client itself is stuck."""
+    """The interface to a helper process that keeps renewing a client's leases even while the
+    client's own process is stuck.
+    """
 
     # The methods never block, and log errors instead of raising them.
 
     def add(self, claim_state: ClaimState) -> None:
         """Have the helper process, which renews leases even while this process is stuck, start renewing this lease."""
-        # From then on, `claim_state.helper_deadline()` returns the time at which the lease expires.
+        # After this call, `claim_state.helper_deadline()` returns when the lease expires, taking the helper
+        # process's renewals into account.
 
     def update(self, claim_state: ClaimState) -> None:
         """Tell the helper process, which renews leases when the client is stuck, that the client has just

@@ -40,11 +40,13 @@ class ClaimWarnings:
 
     @property
     def due_at(self) -> float:
-        """The time at which to log the collected warnings."""
+        """The time at which the pending warnings about leases should be logged, or infinity if there are none."""
         return self._next_at if self._waiting else float("inf")
 
     def write(self) -> None:
-        """Log the collected warnings, unless the last ones were logged a moment ago."""
+        """Log the buffered warnings about leases. If the previous batch was logged only a moment ago,
+        keep them for later instead.
+        """
         if self._waiting and self._now() >= self._next_at:
             self.write_all()
 

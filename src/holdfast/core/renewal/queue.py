@@ -53,14 +53,16 @@ class RenewalQueue(Generic[T]):
 
     @property
     def first(self) -> T | None:
-        """The lease that expires first, or None if no lease has to be renewed."""
+        """The lease that expires first among those due for renewal, or None if none is due."""
         try:
             return self._due[0][2]
         except IndexError:
             return None
 
     def add(self, claim: T, deadline: float) -> None:
-        """Add a lease that has to be renewed before it expires."""
+        """Queue the lease ``claim`` for renewal. ``deadline`` is its expiry time, which
+        determines its place in the queue.
+        """
         heapq.heappush(self._due, (deadline, next(self._numbers), claim))
 
     def next_call(self, now: float) -> RenewalCall[T] | None:
@@ -76,12 +78,13 @@ class RenewalQueue(Generic[T]):
             heapq.heapify(due)
         if not due:
             return None
-        # Use only half of the time until the first lease expires, so that another attempt is possible.
+        # Limit the request's timeout to about half of the time until the first lease expires,
+        # to leave time for a retry.
         left_s = due[0][0] - now
         call_s = max(LEAST_CALL_S, min(self._patience_s, max(left_s / 2, min(left_s, 4 * self._answer_s))))
         until = now + call_s
-        # Only a limited number of renewal requests may be in flight. Those that time out later than this one are not
-        # counted, so that an urgent renewal never waits for slow ones.
+        # Limit the number of renewal requests in flight. Count only those that time out no later than the new request
+        # would, so that an urgent renewal is never held up by less urgent ones.
         ahead = [len(other.claims) for other in list(self._calls) if other.until <= until]
         if len(ahead) >= CALLS or sum(ahead) >= UNANSWERED:
             return None
@@ -97,7 +100,7 @@ class RenewalQueue(Generic[T]):
         """Record that ``call``, a request to renew a batch of leases, finished at the time
         ``now``, with or without success.
         """
-        # `answered` is true if the engine replied for every lease in the request.
+        # `answered` is true if the server's reply covered every lease in the request.
         self._calls.discard(call)
         if answered:
             self._answer_s += (now - call.sent - self._answer_s) / 4

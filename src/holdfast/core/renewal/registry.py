@@ -88,11 +88,14 @@ class ClaimRegistry(ABC):
         """
         claim_state.acknowledge(sent, status, self.renew_share)
         if sent < self.signals_missed_at and status.state is State.WAITING:
-            # The client may have got the lock just after this reply, and have missed the notification. So check again.
+            # Notifications may have been lost since this request was sent, including the one that grants the lock. So
+            # ask the server for the status again now.
             claim_state.check_at = self.runtime.now()
 
     def handle_reply(self, claim_state: ClaimState, status: ClaimStatus, sent: float) -> None:
-        """Update a lease from the server's reply to a renewal."""
+        """Update the client's record of a lease (``claim_state``) with ``status``, the server's reply to a renewal
+        request. ``sent`` is the time at which that request was sent.
+        """
         # If the reply shows that the lock has been granted in the meantime, wake the thread or
         # task that is waiting for it.
         if status.state is State.GONE:
@@ -166,9 +169,9 @@ class ClaimRegistry(ABC):
         # Does nothing if it was released or lost before.
         if not self.remove(claim_state):
             return
-        # Another thread may be marking this lock as held right now (`Session.mark_held`). It sets
-        # `admitted` and then checks for removal, while this code removes and then reads `admitted`, so at
-        # least one of them notices the other.
+        # This may race with `Session.mark_held` in another thread. That method sets `admitted`, and then checks whether
+        # the lock request was removed. This method does the reverse: it removes the request, and then reads `admitted`.
+        # So at least one of the two sees the other's change.
         if claim_state.admitted:
             self.end_as_lost(claim_state, why)
         else:
@@ -208,7 +211,7 @@ class ClaimRegistry(ABC):
         self.reschedule(claim_state)
 
     def release_unused(self, claim_state: ClaimState) -> None:
-        """Release a lease that nobody uses, in the background."""
+        """Release a lease that no thread or task is using. The request to the server is sent in the background."""
         if self.remove(claim_state):
             self.end(claim_state, "released")
             self.release_later(claim_state, self.runtime.now())

@@ -61,8 +61,8 @@ class Renewer(ClaimRegistry):
         and releases that are due.
         """
         if self.runtime.now() >= self._wake_at:
-            # The planned wake-up time has come, so clear it. From now on, `reschedule` wakes this loop again for
-            # any lease that it schedules.
+            # `_wake_at`, the time at which this loop was due to wake up, has passed. Clear it, so that `reschedule`
+            # does not count on that wake-up, and wakes the loop itself when it schedules a lease.
             self._wake_at = NEVER_S
         if self.helper is not None:
             self.helper.beat()
@@ -98,8 +98,8 @@ class Renewer(ClaimRegistry):
                     await self.runtime.sleep(0.0)
                 batch = changed[start : start + AT_ONCE]
                 for claim_state in batch:
-                    # Take each lease out of `_changed` before the schedule reads its due time, so that a concurrent
-                    # change marks it again and is not missed.
+                    # Remove the lease from `_changed` before it is rescheduled. If it changes again in the meantime, it
+                    # is then added to `_changed` again, and that change is not missed.
                     self._changed.pop(claim_state, None)
                 self._schedule.add(claim_state for claim_state in batch if self._has(claim_state))
 
@@ -179,8 +179,8 @@ class Renewer(ClaimRegistry):
 
     async def _renew_all(self, due: list[ClaimState], until: float) -> bool:
         sent = self.runtime.now()
-        # Take a snapshot of the claims (lock queue entries) being renewed, because a waiting thread or task may replace
-        # an expired one while the request is in flight.
+        # Note which queue entry (`claim`) each renewal is for. If an entry expires, the thread or task that waits for
+        # the lock may replace it with a new one while this request is in flight.
         claims = [claim_state.claim for claim_state in due]
         requests = list(self.engine.renew([(one.turnstile, claim) for one, claim in zip(due, claims, strict=True)]))
         answered: set[str] = set()
@@ -203,7 +203,8 @@ class Renewer(ClaimRegistry):
             if claim_state.claim.id != claim.id:
                 continue
             if claim.id not in answered and not claim_state.ended:
-                # The unanswered renewal may still reach the server, even after the lock is released.
+                # This renewal got no reply, so mark its outcome as unknown: it may still reach the server, even after
+                # the lock has been released.
                 claim_state.unknown = True
                 claim_state.due = again_at
                 claim_state.check_at = NEVER_S
@@ -216,8 +217,8 @@ class Renewer(ClaimRegistry):
         return error is None
 
     def _check_behind(self) -> None:
-        """Set ``behind`` to whether the renewal of leases is running late, and log a warning if so. While it is, the
-        client must not acquire more locks.
+        """Check whether this client has fallen behind in renewing its leases, and store the result in ``self.behind``.
+        If it has, log a warning. A client that is behind must not acquire more locks.
         """
         first, now = self._renewals.first, self.runtime.now()
         behind = first is not None and first.deadline - now < first.claim.ttl_s / 3
@@ -240,8 +241,8 @@ class Renewer(ClaimRegistry):
 
     def orphan(self, claim_state: ClaimState | None, leave: Callable[[], object] | None = None) -> None:
         """Release a lease in the background, because its object was garbage-collected."""
-        # `leave` is an optional callback that runs first. It is used for sticky locks, whose lease the client keeps
-        # between uses. If it returns None, the lease is kept instead of released.
+        # The optional callback `leave` is called before the release, and prevents it by returning None. It is used for
+        # sticky locks, whose lease the client keeps between uses.
         self._orphans.append((claim_state, leave))
         self._mailbox.post(Signal(model.NUDGE))
 

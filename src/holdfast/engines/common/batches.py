@@ -12,8 +12,8 @@ CLAIMS_AT_ONCE = 1000
 
 
 def by_turnstile(items: Sequence[tuple[Turnstile, Claim]], most: int) -> Iterator[list[tuple[Turnstile, Claim]]]:
-    """Split the lease renewals in ``items`` into batches, keeping those for the same lock together. Each batch
-    covers at most ``most`` locks.
+    """Split ``items``, the (lock, lease) pairs to renew, into batches that each cover at most ``most`` locks. Leases of
+    the same lock are grouped together.
     """
     queues: dict[Hashable, list[tuple[Turnstile, Claim]]] = {}
     for turnstile, claim in items:

@@ -67,10 +67,12 @@ def put(
     value: bytes | None,
     changes: Sequence[Change],
 ) -> CellPut:
-    """Compute the reply to a write to a cell (a stored value with entries), and the cell's new state.
+    """Decide whether to accept a write to a cell (a value that only a lock's holder may write). Return the reply for
+    the writer, and the cell's new state.
 
-    The write is refused unless ``fence``, the writer's permission, and ``version`` match those in ``head``, the cell's
-    current state. A repeated write with the same ``op_id`` gets the earlier reply.
+    ``head`` is the cell's current state. The write is refused unless the writer's ``fence``, which contains its
+    fencing token, and ``version`` equal those in ``head``. If the write is a retry with the same ``op_id``, the
+    earlier reply is returned again.
     """
     if head is None:
         return CellPut(CellReply(False))
@@ -92,10 +94,11 @@ def put(
 
 
 def read(head: CellHead, entries: Mapping[str, bytes], keys: Sequence[str] | None, with_value: bool) -> CellSnapshot:
-    """Return a snapshot of a cell (a stored value with key-value entries), given its header and all its entries.
+    """Build the result of reading a cell, which is a stored object with one main value and any
+    number of key-value entries.
 
-    The snapshot contains the entries named in ``keys`` (all if None), and the cell's value only
-    if ``with_value`` is true.
+    ``head`` holds the main value and its version, and ``entries`` holds all entries. The result includes the entries
+    named in ``keys`` (all if None), and the main value only if ``with_value`` is true.
     """
     wanted = dict(entries) if keys is None else {key: entries[key] for key in keys if key in entries}
     return CellSnapshot(head.value if with_value else None, head.version, head.fence.token, head.fence.claim, wanted)

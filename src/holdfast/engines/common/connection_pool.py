@@ -165,7 +165,9 @@ class ConnectionPool(Generic[C]):
         return connection
 
     def _wait(self, timeout_s: float) -> C | None:
-        """Wait until another thread gives back a connection, and return this connection."""
+        """Wait up to ``timeout_s`` seconds for another thread to return a connection to the
+        pool, and take that connection.
+        """
         # The result is None if the pool has room for another connection, which the caller then has to open.
         ticket: ThreadQueue[C | None] = ThreadQueue()
         self._waiting.append(ticket)
@@ -183,7 +185,9 @@ class ConnectionPool(Generic[C]):
             raise
 
     def _leave_queue(self, ticket: ThreadQueue[C | None]) -> bool:
-        """Stop waiting for a connection."""
+        """Remove a thread's ``ticket`` from the queue of threads that wait for a pooled connection. Return False if it
+        was no longer in the queue.
+        """
         with self._lock:
             if ticket not in self._waiting:
                 return False
@@ -206,7 +210,8 @@ class ConnectionPool(Generic[C]):
             while self._waiting:
                 try:
                     ticket = self._waiting.popleft()
-                except IndexError:  # a signal handler has already given the last waiting thread a connection
+                except IndexError:
+                    # A signal handler may have run this method since the check above, and emptied the queue.
                     return
                 try:
                     ticket.put(self.idle.pop())

@@ -46,7 +46,9 @@ async def run_async(operation: Generator[Q, R, T], exchange: Callable[[Q], Await
 
 
 def as_operation(request: Request[T]) -> Generator[Sequence[Any], Sequence[Any], T]:
-    """Return a generator that yields this request and returns the reply to it."""
+    """Wrap a single request as an operation: a generator that yields the request for its caller to send, receives
+    the reply, and returns it.
+    """
     body: Any = request.body
     if callable(body):
         return request.parse((yield from body()))  # pyright: ignore[reportGeneralTypeIssues]
@@ -57,8 +59,9 @@ def as_operation(request: Request[T]) -> Generator[Sequence[Any], Sequence[Any],
 
 
 def in_batches(operations: Sequence[T]) -> Iterator[Sequence[T]]:
-    """Split ``operations`` into batches to run together, and yield them. The first
-    operation gets a batch of its own.
+    """Yield ``operations`` in batches whose members can run together.
+
+    The first batch contains only the first operation, which may create something that the others need.
     """
     # The first operation runs alone because it may create something that the others need, such as an etcd lease.
     yield operations[:1]
@@ -76,13 +79,16 @@ class ParallelOperations:
         self._operations = list(operations)
         self.results: list[Any] = [None] * len(self._operations)
         self.requests: list[Any] = []
-        # For each running operation: its index, and how many of the replies belong to it.
+        # Each pair describes an unfinished operation: its index in `_operations`, and how many replies it
+        # expects in the next batch.
         self._counts: list[tuple[int, int]] = []
         self._advance([(index, None) for index in range(len(self._operations))])
 
     def receive(self, replies: list[Any]) -> None:
-        """Split the ``replies`` to the last combined batch of requests, and resume each generator with the
-        replies to its own requests.
+        """Pass each generator its own ``replies``, and resume it.
+
+        The requests of all generators were sent together as one batch, and ``replies`` has the
+        replies to that whole batch.
         """
         shares: list[tuple[int, list[Any] | None]] = []
         start = 0

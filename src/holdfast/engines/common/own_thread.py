@@ -13,9 +13,9 @@ T = TypeVar("T")
 
 def in_own_thread(function: Callable[[], T]) -> T:
     """Call ``function`` in a new thread, where no signal handler can interrupt it."""
-    # Return the function's result, or raise its exception. If the caller is interrupted, the function still runs to its
-    # end. Python runs signal handlers only in the main thread, where a handler could wait forever for a mutex that the
-    # interrupted function holds.
+    # Python runs signal handlers only in the main thread. A handler that interrupted `function` there could wait
+    # forever for a mutex that `function` holds. The caller gets the function's result or exception. If the caller is
+    # interrupted, the function still runs to completion.
     done: ThreadQueue[tuple[T | None, BaseException | None]] = ThreadQueue()
 
     def call() -> None:

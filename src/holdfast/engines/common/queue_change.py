@@ -17,11 +17,13 @@ from ...model import NEVER_S, Claim, ClaimStatus, ClaimView, Listed, Signal, Sna
 
 
 class QueueTime(NamedTuple):
-    """The time of an operation on a queue, in seconds."""
+    """The clock readings that an operation on a lock's queue uses to expire leases, start new ones
+    and generate fencing tokens.
+    """
 
-    # A lease counts as expired if it ended before `now`. New leases start at `leases_from`, which is later than `now`
-    # if the current time is known only approximately. `token_us` is the wall-clock time in microseconds, from which new
-    # fencing tokens are derived.
+    # `now` is the current time; leases that ended before it count as expired. `leases_from` is the start time for new
+    # leases, and is later than `now` if the current time is known only approximately. `token_us` is the wall-clock time
+    # in microseconds, from which new fencing tokens are derived.
 
     now: float
     leases_from: float
@@ -69,9 +71,11 @@ NO_TOMBSTONES: Mapping[str, Tombstone] = {}
 class QueueChange:
     """One update of a lock's queue, in which clients join, leave or renew their leases.
 
-    The update works on a copy of the queue. It starts by removing expired entries and granting the lock to the next
-    clients. When it is done, ``after`` is the new queue, or None if that is empty. ``signals`` lists the notifications
-    to send, each with its recipient's address; an address of None means all clients that watch the queue.
+    The update works on a copy of the queue. It first removes expired entries, and grants the lock to the
+    clients that are next in line.
+
+    There are two results. ``after`` is the new queue, or None if it is empty. ``signals`` lists the notifications to
+    send, as (recipient, notification) pairs; a recipient of None means all clients that watch the queue.
     """
 
     def __init__(
@@ -140,8 +144,8 @@ class QueueChange:
         With ``tombstone``, or if there is no such entry, remember the removal so that a delayed request
         cannot add the entry again.
         """
-        # A tombstone records the removal, so that a delayed request cannot add the client again. It is kept for
-        # `tombstone_s` seconds; if that is 0, none is stored.
+        # The record of the removal is called a tombstone. It is kept for `tombstone_s` seconds; if
+        # that is 0, none is stored.
         buried, now = self.tombstones.get(claim_id), self._moment.now
         if buried is not None and buried.until > now:
             return buried.existed

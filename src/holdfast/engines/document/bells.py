@@ -19,8 +19,8 @@ ATTEMPTS = 3
 
 
 def ring(ask: Ask, new_id: Callable[[], str], inbox: str, signals: Sequence[Signal]) -> Steps[None]:
-    """Wake the client ``inbox`` by appending the notifications ``signals`` to its bell, a document
-    that it watches for changes.
+    """Send the notifications ``signals`` to the client whose id is ``inbox``. They are appended to that client's
+    "bell", a stored document that it watches for changes.
 
     Errors are ignored, because a client that misses a notification still polls the queues of its locks.
     """
@@ -35,5 +35,7 @@ def ring(ask: Ask, new_id: Callable[[], str], inbox: str, signals: Sequence[Sign
 
 
 def signals_in(bell: Document) -> list[Signal]:
-    """Parse the lock notifications in ``bell``, a document that other clients write in order to wake this client."""
+    """Return the lock notifications contained in ``bell``. Each client watches one such stored document, and other
+    clients write to it to wake that client.
+    """
     return [Signal(kind, key) for kind, _, key in (line.partition(" ") for line in bell.text.splitlines()[1:])]

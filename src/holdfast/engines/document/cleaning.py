@@ -14,8 +14,8 @@ def keep_s(key: str, text: str) -> float | None:
 
     ``key`` and ``text`` are the document's key and JSON content. Stores that expire documents by themselves use this.
     """
-    # A document that holds a lock's queue is rewritten at every lease renewal. So once it has gone unwritten for longer
-    # than the longest TTL in it, all its leases have expired.
+    # Every lease renewal rewrites the document that stores the lock's queue. So if that document has not been written
+    # for longer than the longest TTL in it, all its leases have expired.
     if key.startswith(("bell.", "probe.")):
         return SPARE_S
     if not key.startswith("queue."):

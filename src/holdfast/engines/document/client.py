@@ -48,17 +48,19 @@ class DocumentClient:
         marks: bool = False,
         is_urgent: bool = False,
     ) -> Steps[T]:
-        """Apply ``operate`` to the queue of the lock ``turnstile``, write the changed queue to the document store, and
-        return the result of ``operate``. ``until`` is the deadline.
+        """Update a lock's queue in the document store: apply the function ``operate`` to the queue, save the change,
+        and return what ``operate`` returned.
+
+        ``turnstile`` identifies the lock, and ``until`` is the deadline.
         """
-        # `told` takes the result of `operate` and returns the statuses of this client's lock requests, by id. The
-        # queue is then watched for changes to those requests. With `marks`, the document also records when this
-        # machine first saw each lease, so that later callers can tell when it expires. Set `is_urgent` if other
-        # clients are waiting for this change.
+        # `told` is a function that extracts the statuses of this client's lock requests, by id, from the result of
+        # `operate`. The queue is then watched for changes to those requests. If `marks` is true, the time at which this
+        # machine first saw each lease is stored with the queue, so that later callers can tell when the lease expires.
+        # Set `is_urgent` if other clients are waiting for this change.
         yield from self._documents.prepare(until)
         key = self._key(turnstile)
 
-        timed: QueueState | None = None  # the state that the document had before the store's clock was read
+        timed: QueueState | None = None  # the queue's state just before the store's clock was last read, if it was
 
         def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, tuple[T] | None]:
             before = state or QueueState(None)
@@ -67,8 +69,9 @@ class DocumentClient:
             reply = operate(change, may_be_done)
             is_first_token = change.last_token and not before.last_token
             if is_first_token and self._documents.has_clock and (state is None or state is not timed):
-                # The first token has to be higher than those of deleted documents of this queue. So create an empty
-                # document, and read the store's clock after that. There is no reply yet.
+                # A document's first fencing token is derived from the store's clock, and must exceed all tokens from
+                # earlier, deleted documents of this lock. So only create an empty document for now. The caller then
+                # reads the clock and tries again.
                 return Outcome(before, None)
             if not change.changed and not (marks and self._lacks_marks(before)):
                 return Outcome(state, (reply,))
@@ -102,8 +105,8 @@ class DocumentClient:
             queue = self._queues.queue(key)
             self.news.add(turnstile, told(reply), queue)
             if self._queues.queue(key) is not queue:
-                # Another thread has updated the cached queue before `news` began to track this client's entries in
-                # it, so pass that update on.
+                # `news` turns changes of the lock's queue into notifications for this client. It missed a change that
+                # another thread made to the cached queue during the call of `add`, so give it the current queue.
                 self.news.observe(turnstile, self._queues.queue(key))
         return reply
 
@@ -118,7 +121,9 @@ class DocumentClient:
         return key_of("queue", self._namespace, turnstile.address)
 
     def _is_outdated(self, known: Known[QueueState]) -> bool:
-        """Return whether other clients have probably changed a queue since this client read it."""
+        """Return whether ``known``, this client's cached copy of a lock's queue, is probably out of date because other
+        clients have changed the queue.
+        """
         queue = None if known.state is None else known.state.queue
         if queue is None or all(entry.claim.inbox == self.inbox for entry in queue.claims.values()):
             return False
@@ -135,7 +140,7 @@ class DocumentClient:
 
         ``after`` is the cursor: the key of the last document on the previous page. At most ``most`` documents are read.
         """
-        # On the last page, the value returned for `after` is the empty string.
+        # The returned cursor is the empty string if this is the last page.
         yield from self._documents.prepare(until)
         prefix = f"queue.{space(self._namespace)}."
         keys: Sequence[str] = yield from self._documents.ask(until, "list", prefix, after)
@@ -168,8 +173,8 @@ class DocumentClient:
         self.news.watch(turnstile, self._queues.queue(self._key(turnstile)))
 
     def look(self, turnstile: Turnstile, until: float) -> Steps[None]:
-        """Read the queue of the lock ``turnstile`` from the document store, with the deadline ``until``, and notify
-        this client of any changes in it.
+        """Read the current holders and waiters of the lock ``turnstile`` from the document store, and notify this
+        client if they have changed. ``until`` is the deadline for the read.
         """
         key = self._key(turnstile)
         known = yield from self._documents.read(QUEUE, key, turnstile.address, self._queues.get(key), until)
@@ -187,15 +192,14 @@ class DocumentClient:
             self._keep_queue(key, turnstile, known._replace(asked_at=now, answered_at=now))
 
     def rest_at(self) -> float:
-        """Return the time at which `clear_away` should next run, to delete the document of a lock that
-        this client has left unused.
-        """
+        """Return the time at which the stored document of an unused lock is next due to be deleted by `clear_away`."""
         rest_s = REST_S if self._documents.has_clock else REST_WITHOUT_CLOCK_S
         return self._queues.empty_since() + rest_s
 
     def clear_away(self, until: float) -> Steps[None]:
-        """Clean up the document store: delete the document of one lock queue that this client has left empty, unless
-        another client has used the queue since.
+        """Delete the stored document of one lock queue that became empty when this client left it.
+
+        The document is kept if another client has used the queue since.
         """
         key = self._queues.pop_empty()
         if key is None:
@@ -205,8 +209,9 @@ class DocumentClient:
             return
         if any(one.until > moment.now for one in known.state.tombstones.values()):
             return
-        # After the queue's document is deleted, the next fencing token is derived from the current time. To keep tokens
-        # from going backwards, delete it only when every clock is sure to have passed its last token.
+        # Deleting the queue's document discards its last fencing token, and the next token is then derived from
+        # the current time. So that tokens never decrease, delete the document only when every clock is certain
+        # to be past the last token.
         if self._documents.has_clock:
             passed_us = moment.now * 1e6
         else:

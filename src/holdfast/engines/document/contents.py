@@ -67,8 +67,9 @@ class Known(NamedTuple, Generic[S]):
         """
         overlaps = self.asked_at <= other.answered_at and other.asked_at <= self.answered_at
         if overlaps and self.version is not None and other.version is not None:
-            # Compare the write counts only if the two requests overlapped in time. Otherwise the document may have been
-            # deleted in between, which resets its count.
+            # The two copies were fetched by overlapping requests, so only their write counts can tell which is
+            # newer. Other copies are compared by time, because the document may have been deleted between the
+            # requests, which resets its count.
             return self.writes > other.writes
         return self.asked_at > other.asked_at
 
@@ -78,27 +79,29 @@ class Format(NamedTuple, Generic[S]):
     document (``dump``) and back (``load``).
     """
 
-    # `load` receives the parsed JSON, and also this client's previous copy of the state (None if it has none).
+    # The arguments of `load` include the parsed JSON and this client's cached earlier version of the same state, or
+    # None if it has not cached one.
 
     dump: Callable[[S, Timing], dict[str, Any]]
     load: Callable[[dict[str, Any], S | None, Timing], S]
 
 
 def to_text(form: Format[S], name: str, state: S, writes: int, recent: tuple[str, ...], timing: Timing) -> str:
-    """Encode the state of a lock's queue or of a cell (a lock-protected value) as the JSON text of a document.
+    """Serialize ``state`` as the JSON text of a stored document. ``state`` is either a lock's queue or a lock-protected
+    value, and ``form`` is the matching format.
 
-    ``writes`` counts the writes to the document, and ``recent`` has the ids of the latest ones.
+    ``writes`` is the number of writes to the document so far, and ``recent`` has the ids of the latest ones.
     """
     fields = {"layout": LAYOUT, "name": name, "writes": writes, "recent": recent[-RECENT:], **form.dump(state, timing)}
     return json.dumps(fields, separators=(",", ":"))
 
 
 def from_text(form: Format[S], name: str, text: str, version: Any, known: S | None, timing: Timing) -> Known[S]:
-    """Decode ``text``, the JSON document that stores a lock's queue or a cell (a lock-protected value),
-    and return a copy to cache.
+    """Parse ``text``, the JSON document that stores a lock's queue or a lock-protected value. Return its content and
+    version, for the client to cache.
 
-    ``name`` identifies the lock or cell, and ``form`` is the format of its state. ``version`` is the document's version
-    in the store. ``known`` is the state that this client had cached before, or None.
+    ``name`` is the name of the lock or value, and ``form`` knows how to decode that kind of document. ``version`` is
+    the document's version in the store. ``known`` is the content that this client had cached before, or None.
     """
     try:
         fields = json.loads(text)

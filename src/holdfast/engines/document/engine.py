@@ -45,7 +45,9 @@ RENEWALS_AT_ONCE = 1000
 
 
 class DocumentEngine:
-    """Locks and other shared state in a store of documents with conditional writes, such as MongoDB."""
+    """A backend that keeps locks and other shared state in a document store with
+    conditional writes, such as MongoDB.
+    """
 
     def __init__(self, store: DocumentStore, namespace: str = "") -> None:
         if namespace:
@@ -84,9 +86,9 @@ class DocumentEngine:
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
         def body(client: DocumentClient, until: float) -> Steps[ClaimStatus]:
             yield WriteTurn(turnstile.address, is_urgent=False)
-            # A lease is seen to expire only by observing it for a while, which a `nowait` caller cannot do.
-            # So for such a caller, `marks` stores when the holder's lease was first seen, and the next
-            # caller counts from that time.
+            # If the store has no clock, a client must watch a lease for its whole length to know that it has expired. A
+            # `nowait` caller does not stay that long. So `marks` makes it record in the store when it first saw the
+            # holder's lease, and later callers count from that time.
             status = yield from client.change_queue(
                 turnstile,
                 lambda change, _: change.enter(claim, nowait),

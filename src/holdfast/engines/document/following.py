@@ -13,8 +13,10 @@ LEFT_KEPT = 1024
 
 
 class Following:
-    """A client's subscriptions to changes of lock queues, for document stores that can report
-    changes of their documents.
+    """The set of lock queues that one client watches for changes.
+
+    Each queue is stored as a document in a database. This class works only with databases that can
+    push changes to their clients.
     """
 
     # `key_of` returns the key of the document in which a lock's queue is stored. After each change, `receive` is called
@@ -49,8 +51,8 @@ class Following:
         key = self._key_of(turnstile)
         if self._followed.pop(key, None) is None:
             return
-        # Keep handling change reports for this queue for a while. If the client subscribes to it again soon, the store
-        # may reuse its old watch, and a change ignored in between would be missed.
+        # Remember the queue for a while, so that late reports of its changes are still processed. If the client
+        # subscribes again soon, the store may reuse the old watch, and would not report those changes a second time.
         self._left[key] = turnstile
         while len(self._left) > LEFT_KEPT:
             self._left.popitem(last=False)

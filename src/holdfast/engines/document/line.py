@@ -33,7 +33,9 @@ LEAST_PAUSE_S = 0.001
 
 
 class LinePlace(NamedTuple):
-    """The identity of a waiting client's entry in the queue of an exclusive lock: the queue, and the entry's id."""
+    """A waiting client's place in the queue of an exclusive lock, identified by the queue and
+    the id of the client's entry.
+    """
 
     turnstile: Turnstile
     claim_id: str
@@ -69,9 +71,10 @@ class Line:
         self._thread: threading.Thread | None = None
 
     def join(self, turnstile: Turnstile, claim_id: str) -> bool:
-        """Have the background thread wait until the client ahead of ``claim_id`` in a lock's queue releases the lock.
+        """Ask the background thread to wait for the client just ahead of this one to leave the lock queue
+        ``turnstile``. ``claim_id`` identifies this client's entry in that queue.
 
-        Returns at once. The result is False if the thread is already waiting on behalf of another queue entry.
+        This method does not block. It returns False if the thread is already busy waiting for a different entry.
         """
         with self._mutex:
             if self._place is not None:
@@ -84,7 +87,9 @@ class Line:
             return True
 
     def leave(self, claim_id: str) -> None:
-        """Wake the next client in the queue after this one has left."""
+        """Handle the departure of this client's entry ``claim_id`` from a lock's queue: release its database advisory
+        lock, which wakes the next client in the queue.
+        """
         with self._mutex:
             if self._place is None or self._place.claim_id != claim_id:
                 return
@@ -127,7 +132,9 @@ class Line:
         self._drop_connection()
 
     def _follow(self, place: LinePlace) -> None:
-        """Wait for all clients that are ahead in the queue, one after another."""
+        """Wait until no other client is ahead of ``place``, this client's position in a lock's queue. Each step waits
+        for the client directly ahead to leave.
+        """
         last, since = "", 0.0
         while not self._has_left and (ahead := self._ahead(*place)):
             if self._locks is None:
@@ -140,8 +147,8 @@ class Line:
             self._locks.wait(place.claim_id, ahead, SLICE_S)
             self._look(place.turnstile)
             if monotonic() - began < SLICE_S / 2 and self._ahead(*place) == ahead:
-                # The wait returned early, so the client ahead in the queue holds no advisory lock to wait on. That
-                # client either never had to wait, or has not started waiting yet. Fall back to polling.
+                # The wait ended early although the same client is still ahead in the queue. So that client holds no
+                # advisory lock to wait on: it takes one only when it starts waiting itself. Poll instead.
                 with contextlib.suppress(queue.Empty):
                     self._left.get(min(SLICE_S, LEAST_PAUSE_S + GROWTH * (monotonic() - since)))
 

@@ -287,7 +287,7 @@ class AsyncDocumentLink:
         self._turns: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         self._at_once = asyncio.Semaphore(AT_ONCE)
         self._threads = ThreadPoolExecutor(AT_ONCE, "holdfast-document")
-        # Leases are renewed in batches. These have threads of their own, so that they never wait behind other calls.
+        # Batches of lease renewals get their own thread pool, so that they never wait behind other calls.
         self._batch_threads = ThreadPoolExecutor(AT_ONCE, "holdfast-batches")
 
     @property
@@ -320,10 +320,10 @@ class AsyncDocumentLink:
             return request.parse(await run_async(request.body(self._link.client, until), exchange))
 
     async def _take_turn(self, address: str, timeout_s: float, turn: contextlib.ExitStack) -> None:
-        """Wait until no other task of this client is changing the lock queue at ``address``. Other tasks then have to
-        wait until the exit stack ``turn`` is closed.
+        """Acquire the in-process mutex that lets only one task at a time change the queue of the lock ``address``. The
+        mutex is released when the `ExitStack` ``turn`` is closed.
 
-        After ``timeout_s`` seconds, stop waiting and proceed without excluding other tasks.
+        If it is not free within ``timeout_s`` seconds, return without it.
         """
         lock = self._turns.setdefault(address, asyncio.Lock())
         with contextlib.suppress(TimeoutError):

@@ -49,7 +49,9 @@ class _WatchedClaim:
 
 @dataclass(slots=True)
 class _Watched:
-    """A queue in which this client waits, or whose changes it watches."""
+    """What this client knows about one lock's queue that it monitors, either because it waits for the lock or because
+    the application watches the queue.
+    """
 
     turnstile: Turnstile
     follows: bool = False
@@ -107,9 +109,9 @@ class News:
     It decides when the client re-reads the queues of its locks, and notifies the client of any changes.
     """
 
-    # `clock` returns the time in seconds, and `random` a number from 0 to 1. `woken` is true if the document store can
-    # wake clients that wait for a lock. Whenever a poll of a lock's queue is scheduled, `nudge` is called with the time
-    # at which that poll is due.
+    # The arguments: `clock` returns the time in seconds, and `random` returns a number from 0 to 1. `woken` is true if
+    # the document store can wake clients that wait for a lock. `nudge` is a callback that is given the due time of
+    # each newly scheduled poll.
 
     def __init__(
         self, clock: Callable[[], float], random: Callable[[], float], *, woken: bool, nudge: Callable[[float], None]
@@ -216,8 +218,8 @@ class News:
         return [watched.turnstile for watched in found if not self._follow(watched)]
 
     def _plan(self, watched: _Watched, queue: ClaimQueue | None) -> None:
-        """Schedule the next poll of a watched lock, based on this client's position in ``queue``, the
-        lock's latest known queue.
+        """Decide when to re-read the queue of the lock ``watched``. The interval depends on this client's position in
+        ``queue``, the latest known state of that queue.
         """
         now, pauses, watched.queue = self._clock(), [NEVER_S], queue
         if watched.members is not None:

@@ -16,17 +16,19 @@ class Call(NamedTuple):
 
 
 class Pause(NamedTuple):
-    """A pause before the next call to a store."""
+    """An instruction that an operation yields in order to sleep for ``pause_s`` seconds before its next
+    call to the document store.
+    """
 
     pause_s: float
 
 
 class WriteTurn(NamedTuple):
-    """A step that an operation yields before it changes a lock's queue, so that one client's operations do
-    not compete with each other.
+    """A request for exclusive access, within one client, to the lock queue at ``address``. An operation (a generator)
+    yields it before it writes to that queue.
 
-    It asks the caller to wait until no other operation of this client is changing that queue, and then to keep the
-    others waiting until this operation ends. It is only a hint.
+    The code that runs the operation should wait until the client's other operations on that queue have ended, and hold
+    back new ones until this one ends. This only avoids write conflicts, and is not needed for correctness.
     """
 
     address: str

@@ -28,8 +28,9 @@ MACHINES = 4
 
 
 class Timing(Protocol):
-    """An interface for converting between the timestamps in stored documents and this client's clock, to decide when
-    leases expire. Times are in seconds.
+    """An interface for deciding when the leases kept in a document store expire.
+
+    It converts between the timestamps in the stored documents and this client's clock. Times are in seconds.
     """
 
     @property
@@ -44,8 +45,8 @@ class Timing(Protocol):
         ...
 
     def shift_s(self) -> float:
-        """Return how many seconds to add to a time on this client's clock to convert it to a
-        timestamp as stored in documents.
+        """Return the offset in seconds between the timestamps in stored documents and this client's clock. Adding it to
+        a local time gives a stored timestamp.
         """
         ...
 
@@ -58,7 +59,12 @@ class Timing(Protocol):
         ...
 
     def tombstone_end(self, stored: float, known: Tombstone | None) -> float:
-        """Return the time until which a tombstone counts. ``stored`` is the time in the document."""
+        """Return the expiry time of a tombstone, the record that stops a delayed message from
+        recreating a released lock request.
+
+        ``stored`` is the expiry time written in the queue's document. ``known`` is the tombstone as this client last
+        saw it, or None if it is new to this client.
+        """
         ...
 
     def first_seen(self, entry: QueueEntry) -> tuple[tuple[str, float], ...]: ...
@@ -69,8 +75,8 @@ class StoreClock:
     time that the clock was read.
     """
 
-    # The store read its clock at some point between our request and its reply, so we know only a lower and an upper
-    # bound for its time. The bounds drift apart slowly until the next reading.
+    # The store reads its clock at an unknown moment between our request and its reply. So this class keeps a lower and
+    # an upper bound for the store's time. The gap between them slowly widens until the clock is read again.
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -112,9 +118,9 @@ class ObservedTime:
     once it has been seen unrenewed for its full length.
     """
 
-    # The argument `machine` identifies this machine and its current boot. Processes with the same value share a clock,
-    # so one of them can rely on the time at which another first saw a lease. This lets a series of short-lived commands
-    # notice that a lock's holder is dead, even if none of them runs for a whole lease.
+    # The argument `machine` identifies this machine and its current boot. Processes with the same `machine` share a
+    # clock, so one process can continue timing a lease that another one saw first. This way a dead holder's lease
+    # expires even if no single process runs for the whole length of the lease.
 
     is_stale = False
 

@@ -33,8 +33,8 @@ class _Turn:
 
 
 class WriteTurns:
-    """A set of in-process mutexes, one for each lock's queue, that make a client's threads take
-    turns at writing to that queue.
+    """A set of mutexes, one for each lock's queue, which ensure that only one thread of a client at a time writes to
+    that queue. Of several concurrent conditional writes, all but one would fail.
     """
 
     def __init__(self) -> None:
@@ -61,10 +61,11 @@ class WriteTurns:
 
 
 def _acquire(lock: threading.Lock, turn: _Turn, address: str, until: float) -> bool:
-    """Acquire the mutex ``lock``, in order to get this thread's turn at writing to the lock queue at ``address``.
+    """Acquire the mutex ``lock``, which lets only one thread at a time write to the lock queue at ``address``. ``turn``
+    records which thread holds the mutex, and since when.
 
-    Return False if waiting is pointless, because the thread that has the turn is stuck or is this very thread. Raises
-    `Unavailable` at the deadline ``until``.
+    Return True on success. Return False without the mutex if its holder is stuck, or is the calling thread itself.
+    Raises `Unavailable` at the deadline ``until``.
     """
     if turn.thread == threading.get_ident():
         # This thread already holds the mutex and is now in a signal handler, so waiting would deadlock.

@@ -62,7 +62,11 @@ class EtcdCalls:
             return [error] * len(requests)
 
     def _connect(self, attempts: MemberAttempts, waits: bool) -> EtcdConnection:
-        """Return a connection to an etcd server that works, and log in if needed."""
+        """Return a connection to a working server of the etcd cluster, logging in if needed.
+
+        ``attempts`` holds the deadline and decides when to give up. If all pooled connections are in use, wait for one
+        if ``waits`` is true, and otherwise open an extra one.
+        """
         members = self.members
         while True:
             member = members.current

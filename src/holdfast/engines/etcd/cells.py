@@ -34,8 +34,9 @@ ENTRIES_AT_ONCE = 2000
 class CellHeader(NamedTuple):
     """The stored state of a cell (a value in etcd): who may write it, its version, and the last write."""
 
-    # `applied` has one digit for each keyed entry that the last write tried to set or delete: 1 if that had an effect,
-    # and 0 if not. `revision` is the etcd revision at which this state was stored, or 0 if the cell does not exist yet.
+    # Besides its value, a cell has key-value entries. `applied` has one digit for each entry that the last write tried
+    # to set or delete: 1 if that had an effect, and 0 if not. `revision` is the etcd revision at which this header was
+    # stored, or 0 if the cell does not exist yet.
 
     fence: Fence
     version: int
@@ -67,11 +68,11 @@ class CellOperations:
         self.state = state
 
     def open(self, cell: str, fence: Fence) -> Operation[CellReply]:
-        """Make the caller the only permitted writer of a cell (a stored value), and return a
-        reply with the current value.
+        """Make the caller the only permitted writer of the stored value named ``cell``, and return a reply that
+        contains the current value.
 
-        The cell is created if it is missing. ``fence`` identifies the caller's lease by its fencing token; from now on,
-        writes with an older fence are refused.
+        The cell is created if it is missing. ``fence`` carries the fencing token of the caller's lease. From now on,
+        writes by clients that opened the cell earlier are refused.
         """
         base = self._base(cell)
         for _ in range(TRIES):
@@ -100,11 +101,11 @@ class CellOperations:
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Operation[CellReply]:
-        """Write to a cell (a value that only a lock's holder may write), if its ``fence`` and
-        ``version`` still match the caller's.
+        """Write to a cell (a value that only a lock's holder may write).
 
-        They no longer match if another client has since written the cell or opened it for writing. A request that is
-        repeated with the same ``op_id`` is executed only once.
+        The write is refused unless the cell's stored fencing token and version still match ``fence`` and ``version``.
+        They do not if another client has since written the cell or opened it for writing. A request that is repeated
+        with the same ``op_id`` is executed only once.
         """
         base = self._base(cell)
         paths = {change.key: _entry(base, change.key) for change in changes}
@@ -167,8 +168,8 @@ def _change_entries(
     changes: Sequence[Change], paths: dict[str, bytes], existing: dict[str, bool]
 ) -> tuple[list[bytes], str]:
     """Return the etcd operations that change the entries of a cell (a stored value)."""
-    # Also return a string with one digit per change: 1 if the change has an effect, else 0. `paths` maps each entry's
-    # key to its etcd key. `existing` says which entries exist, and is updated in place.
+    # The second return value has one digit for each item of `changes`: "1" if it has an effect, else "0". `paths` maps
+    # each entry's key to the etcd key that stores it. `existing` says which entries exist, and is updated in place.
     final: dict[str, bytes | None] = {}
     applied = ""
     for change in changes:

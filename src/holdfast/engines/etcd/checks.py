@@ -33,7 +33,9 @@ MAX_REQUESTS = 8
 
 
 class KeyCondition(NamedTuple):
-    """A condition on an etcd key: a certain value, or creation at a certain revision."""
+    """A condition that an etcd key exists and has the given ``value`` or, if that is empty, was created
+    at the revision ``created``.
+    """
 
     key: bytes
     created: int = 0
@@ -45,8 +47,8 @@ class KeyCondition(NamedTuple):
         return get(KeyRange(self.key), keys_only=not self.value)
 
     def is_met(self, kvs: Sequence[KeyValue]) -> bool:
-        """Return whether the key in ``kvs``, the result of an etcd read, exists with the expected
-        value or creation revision.
+        """Return whether this condition holds: its etcd key exists, and has the expected value or creation revision.
+        ``kvs`` is the result of reading that key.
         """
         return bool(kvs) and (kvs[0].value == self.value if self.value else kvs[0].created == self.created)
 
@@ -54,11 +56,14 @@ class KeyCondition(NamedTuple):
 def admission_conditions(
     own: OwnClaim, queued: QueuedClaim, queue: ClaimQueue, blocker: bytes, is_last_blocker: bool
 ) -> list[KeyCondition]:
-    """Return etcd transaction conditions that prove that this client has been granted the lock, for use after the queue
-    entry ``blocker`` ahead of it has been deleted.
+    """Return the conditions for an etcd transaction that checks whether this client now holds a
+    lock that it was waiting for.
+
+    Call this after ``blocker``, the key of an entry ahead of this client in the lock's ``queue``, has been deleted.
+    ``own`` and ``queued`` describe this client's own entry.
     """
-    # This function returns an empty list if no simple condition proves it; the caller must then read the whole queue.
-    # `is_last_blocker` is True if `blocker` is the only queue entry that this client waits for.
+    # The result is empty if only a read of the whole queue can show whether the lock was granted. `is_last_blocker` is
+    # True if `blocker` is the only queue entry that this client waits for.
     predecessor = queue.predecessor(queued)
     exists = KeyCondition(own.key, own.token)
     if is_last_blocker:
@@ -80,9 +85,9 @@ class ClaimCheck(NamedTuple):
     has dropped out of the queue.
     """
 
-    # `own` is this client's entry in the lock's queue, and `state` is the state that it is expected to be in.
-    # `operations` are the etcd reads to run. If their results meet all `conditions`, that state is confirmed. If there
-    # are no conditions, `operations` read the lock's whole queue instead.
+    # `own` is this client's entry in the lock's queue, and `operations` are the etcd reads that check it. If their
+    # results meet all `conditions`, the entry is known to be in `state`. If `conditions` is empty, the operations read
+    # the lock's whole queue instead.
 
     own: OwnClaim
     conditions: Sequence[KeyCondition]
@@ -91,7 +96,9 @@ class ClaimCheck(NamedTuple):
 
 
 def check_for(own: OwnClaim, whole_queue: bool) -> ClaimCheck:
-    """Return the etcd keys to read to find out whether this client has a lock or still waits for it."""
+    """Return a `ClaimCheck` with the etcd reads that show whether ``own``, this client's entry in a lock's queue, holds
+    the lock or is still waiting.
+    """
     # If `whole_queue` is true, the lock's queue is listed even when checking a few keys would be enough.
     admitted_if, own.admitted_if = own.admitted_if, ()
     is_holder = own.keys.base in own.watches
@@ -185,7 +192,8 @@ class ClaimChecks:
             try:
                 self._on_result(check.own, queue_of(responses, check.own.keys, reply))
             except HoldfastError as error:
-                # Logging is enough here, because the next renewal of the lease raises the same error.
+                # Only log this error. The application will still see it, because the next renewal of
+                # the lease raises it again.
                 log.debug(
                     "cannot read the queue of %s from etcd to check this client's place in it: %s",
                     check.own.keys.turnstile.address,

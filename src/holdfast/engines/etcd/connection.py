@@ -80,7 +80,7 @@ class EtcdConnection:
         until = 0.0
         try:
             if not timeout_s / 2 < self._timeout_s <= timeout_s * 1.05:
-                # Changing the timeout costs a system call, so a timeout that is nearly the same stays.
+                # Setting the socket's timeout costs a system call, so do it only if the current one is too far off.
                 self._timeout_s = timeout_s
                 sock.settimeout(timeout_s)
             self._send()

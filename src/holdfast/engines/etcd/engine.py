@@ -33,7 +33,7 @@ MIN_TTL_S = 2.0
 
 
 class EtcdEngine:
-    """Locks and other shared state in an etcd cluster."""
+    """The backend that keeps locks and other shared state in an etcd cluster."""
 
     def __init__(self, url: str, namespace: str = "") -> None:
         self.target = target_at(url)
@@ -63,8 +63,8 @@ class EtcdEngine:
     def async_link(self) -> AsyncLink:
         return AsyncEtcdLink(self.target, self._space)
 
-    # The following methods build requests to etcd. Each request wraps a function that takes `link`, the client's etcd
-    # connections, and returns the operation to run on them.
+    # The following methods only build requests to etcd. Each request holds a function that is called later with the
+    # client's etcd connections (`link`), and returns the operation to run.
 
     def ping(self) -> Request[None]:
         return _request("ping", lambda link: _ping())

@@ -26,7 +26,9 @@ class MemberRefused(Unavailable):
 
 
 class MemberUnsure(OutcomeUnknown):
-    """Raised if an etcd server did not confirm a request, which may have been executed."""
+    """Raised if an etcd server (a member of the cluster) did not confirm a request, so that it is unknown
+    whether the request was executed.
+    """
 
 
 class EtcdFull(OutcomeUnknown):

@@ -34,9 +34,11 @@ class Http2Call:
         self.on_end = on_end
         self.on_message = on_message
         self.window = 0  # how many bytes the server still accepts on this stream
-        self.unsent: list[tuple[bytes, bool]] = []  # messages that are not sent yet, and whether each is the last
-        self.received = 0  # how many bytes arrived since the server was last allowed to send more
-        self._pieces: list[bytes] = []  # the parts of an incomplete message
+        # Each item is a gRPC message that has not been sent yet, and a flag that is True for the call's final message.
+        self.unsent: list[tuple[bytes, bool]] = []
+        # Bytes received since this client last sent a flow-control update (WINDOW_UPDATE) for this stream.
+        self.received = 0
+        self._pieces: list[bytes] = []  # the bytes received so far of a gRPC message that is still incomplete
         self._missing = 0  # how many bytes of the message are missing
 
     def feed(self, piece: bytes) -> None:

@@ -17,7 +17,9 @@ The code is canonical, so the codes themselves follow from their lengths.
 
 
 def _encode_size(value: int, prefix: int, flags: int) -> bytes:
-    """Encode an integer for an HTTP/2 header."""
+    """Encode ``value`` as an integer in HPACK, the header format of HTTP/2. The integer starts in the low ``prefix``
+    bits of the first byte, and ``flags`` supplies the other bits of that byte.
+    """
     most = (1 << prefix) - 1
     if value < most:
         return bytes((flags | value,))
@@ -87,7 +89,7 @@ def _decode_text(block: bytes, at: int) -> tuple[bytes, int]:
 @functools.cache
 def _codes() -> dict[tuple[int, int], int]:
     """Return the table for decoding HTTP/2's Huffman code."""
-    # Its keys are the length and the value of each code, and its values the decoded bytes.
+    # The table maps `(length in bits, code)` to the byte that the code stands for.
     codes: dict[tuple[int, int], int] = {}
     code = before = 0
     for length, byte in sorted((ord(character) - 48, byte) for byte, character in enumerate(_LENGTHS)):

@@ -82,7 +82,7 @@ class Http2Connection:
 
     def start(self, call: Http2Call, path: bytes, login: bytes) -> None:
         """Start a gRPC call, or queue it if the server allows no more calls at the same time."""
-        # `login` is the token of the etcd login, or b''.
+        # `login` is the authentication token that etcd issued at login, or b'' if there is none.
         head = self._heads.get((path, login))
         if head is None:
             fields = [(b":path", path), (b"content-type", b"application/grpc"), (b"te", b"trailers")]
@@ -116,7 +116,7 @@ class Http2Connection:
             self._send_data(call)
 
     def send(self, call: Http2Call, message: bytes, last: bool) -> None:
-        """Send a message on a gRPC call."""
+        """Send ``message`` to the server as part of the open gRPC call ``call``."""
         # `last` says that no other message follows.
         call.unsent.append((b"\0" + struct.pack(">I", len(message)) + message, last))
         self._send_data(call)
@@ -137,7 +137,9 @@ class Http2Connection:
                 call.unsent.pop(0)
 
     def cancel(self, call: Http2Call) -> None:
-        """Cancel a call whose reply is not needed any more."""
+        """Cancel a gRPC call whose reply is no longer needed, by resetting its HTTP/2 stream or
+        removing it from the send queue.
+        """
         if self.calls.pop(call.id, None) is not None:
             self._frame(_RST, 0, call.id, struct.pack(">I", 8))
             self._open_queued()

@@ -39,7 +39,8 @@ class EtcdLinkBase:
         """Initialize the per-client state for etcd, discarding any locks, leases and
         watches that were tracked before.
         """
-        # This is also called in a forked child process, which starts as a new client.
+        # A forked child process also calls this method, so that it starts as a new client with
+        # none of its parent's state.
         self.inbox = secrets.token_hex(8)
         self.state = LinkState(self._space)
         self.turnstiles = TurnstileOperations(self.state)

@@ -40,7 +40,8 @@ def look(state: LinkState, turnstile: Turnstile) -> Operation[Snapshot]:
 def _view(claim: QueuedClaim, admitted: bool, lease_remaining_s: int) -> ClaimView:
     details = claim.details()
     age_s = max(0.0, wall() - details["entered_at"])
-    remaining_s = min(claim.ttl_s, float(lease_remaining_s))  # several locks may share an etcd lease
+    # The etcd lease may be shared by several locks, so its remaining time is capped at this lock's own TTL.
+    remaining_s = min(claim.ttl_s, float(lease_remaining_s))
     payload = base64.b64decode(details["payload"])
     return ClaimView(details["id"], claim.token, claim.weight, admitted, details["owner"], payload, age_s, remaining_s)
 
@@ -95,7 +96,8 @@ def list_page(state: LinkState, prefix: str, start: str) -> Operation[Page]:
         else:
             (reply,) = yield [txn([], [get(under(b"%b%b/c/" % (base, last.encode())), keys_only=True)], reads=True)]
             queues[last] = checked(reply).responses[0].kvs
-            next_start = f"{last}0"  # '0' sorts just after '/'
+            # '0' follows '/' in ASCII, so the next page starts after all keys that begin with f"{last}/".
+            next_start = f"{last}0"
     found = [_listed(unquote(name), kvs, len(base) + len(name) + 3) for name, kvs in queues.items() if kvs]
     return Page(tuple(one for one in found if is_named(one.turnstile.address, prefix)), next_start)
 

@@ -48,7 +48,10 @@ class ClusterMembers:
         return None if member in self._supported else VERSION
 
     def finish_handshake(self, member: int, request: EtcdRequest, reply: Any) -> None:
-        """Process the reply to a login or a version check."""
+        """Process the ``reply`` of the etcd server with the index ``member`` to a login or a version check.
+
+        After a login, keep the authentication token. After a version check, raise an error if the server is too old.
+        """
         if request is not VERSION:
             self.login = checked(reply)
             return
@@ -79,7 +82,8 @@ class ClusterMembers:
 class MemberAttempts:
     """Counts the attempts to send requests to an etcd cluster, and decides when to give up."""
 
-    # Each member of the cluster is tried once, and once more after a new login.
+    # Each server of the cluster is tried once. If the authentication token has expired, one extra attempt is
+    # made after logging in again.
 
     def __init__(self, members: ClusterMembers, until: float) -> None:
         self.until = until

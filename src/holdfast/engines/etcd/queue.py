@@ -94,12 +94,13 @@ class TurnstileKeys:
         return KeyRange(b"%bx/%b" % (self.base, quoted(claim_id)))
 
     def take_slot(self, taken: Collection[int] = ()) -> int:
-        """Reserve and return an unused slot number, which makes the etcd key of a new entry in a lock's queue unique.
+        """Reserve and return an unused slot number that is not in ``taken``.
 
-        Numbers in ``taken`` are avoided.
+        The etcd key of each entry in a lock's queue contains such a number, which makes the key unique.
         """
         while self._free:
-            with contextlib.suppress(IndexError):  # another thread has taken the last free number
+            # `pop` fails if another thread has emptied the list since the check above.
+            with contextlib.suppress(IndexError):
                 if (slot := self._free.pop()) not in taken:
                     self._used.add(slot)
                     return slot
@@ -110,10 +111,12 @@ class TurnstileKeys:
         return slot
 
     def free_slot(self, slot: int, reusable: bool = True) -> None:
-        """Mark ``slot``, the number that made the etcd key of a queue entry unique, as
-        free for use by a later entry.
+        """Release the number ``slot``, so that a later entry in this lock's queue can use it.
+
+        The etcd key of each entry contains such a number, which makes the key unique.
         """
-        # `reusable` is False if another client now uses the number `slot`, so that this client must not use it again.
+        # The caller passes `reusable=False` if another client has taken this slot number. The number is
+        # then not put on the free list.
         self._used.discard(slot)
         if reusable and len(self._free) < MAX_FREE_SLOTS:
             self._free.append(slot)
@@ -122,8 +125,8 @@ class TurnstileKeys:
 class QueuedClaim(NamedTuple):
     """One client's entry in the queue of a lock, as it is stored in etcd."""
 
-    # `changed` is the etcd revision at which the entry was last attached to an etcd lease. If only the keys were read,
-    # `value` is empty, and `lease` may be 0.
+    # `changed` is the etcd revision at which the entry was last attached to an etcd lease. If the queue was read from
+    # etcd with the keys-only option, `value` is empty and `lease` may be 0.
 
     token: int
     key: bytes
@@ -144,9 +147,9 @@ class QueuedClaim(NamedTuple):
 @lru_cache(maxsize=1 << 14)
 def parse_key(key: bytes, start: int) -> tuple[int, int, int, float, bool]:
     """Return the fields that are encoded in the etcd key of an entry in a lock's queue."""
-    # The fields are the entry's number, the permits that it asks for (weight), the lock's total permits (capacity), the
-    # ttl in seconds, and whether changes to the queue are announced to clients. `start` is the length of the prefix
-    # that all keys of the queue share.
+    # The result is `(slot, weight, capacity, ttl_s, announces)`. `slot` makes the key unique. `weight` is the number of
+    # permits requested, out of `capacity` in total. `announces` says whether clients are notified of changes to the
+    # queue. The argument `start` is the length of the prefix that all keys of the queue share.
     capacity, _, rest = key[start:].decode().partition("/")
     fields = rest.split("!")
     if len(fields) != 5 or fields[4] != str(LAYOUT):
@@ -205,14 +208,18 @@ class ClaimQueue:
         return {claim.slot for claim in self.claims}
 
     def fits(self, weight: int, capacity: int) -> bool:
-        """Return whether enough permits are free for a new client."""
+        """Return whether a new request for ``weight`` permits would be granted at once: nobody is waiting, and the
+        permits in use plus ``weight`` do not exceed ``capacity``.
+        """
         return self.admitted == len(self.claims) and sum(claim.weight for claim in self.claims) + weight <= capacity
 
     def is_admitted(self, claim: QueuedClaim) -> bool:
         return self._positions[claim.key] < self.admitted
 
     def is_next(self, claim: QueuedClaim) -> bool:
-        """Return whether this client is the first one that waits."""
+        """Return whether the entry ``claim`` is next in line for the lock, that is, the first entry of this
+        queue that is still waiting.
+        """
         return self._positions[claim.key] == self.admitted
 
     def is_wanted(self, claim: QueuedClaim) -> bool:
@@ -220,8 +227,8 @@ class ClaimQueue:
         return self.admitted < len(self.claims) or self.is_marked(claim)
 
     def is_marked(self, claim: QueuedClaim) -> bool:
-        """Return whether the lock holder ``claim`` has been marked as wanted, which happens when another client tries
-        to get the lock without waiting and is refused.
+        """Return whether the lock holder ``claim`` is flagged as blocking another client. The flag is set when a client
+        tries to acquire the lock without waiting, and is refused.
         """
         return claim.token <= self._marked
 
@@ -229,7 +236,7 @@ class ClaimQueue:
         """Return the earlier entries in the lock's queue that prevent the entry ``claim``
         from being granted the lock.
         """
-        # The client cannot get the lock until at least one of the returned clients has left the queue.
+        # At least one of the returned entries must leave the queue before `claim` can be granted the lock.
         position = self._positions[claim.key]
         weights = (self.claims[other].weight for other in range(position - 1, -1, -1))
         steps = rule.blockers(weights, claim.weight, claim.capacity)
@@ -249,8 +256,8 @@ class ClaimQueue:
         return not self.partial and rule.admitted((one.weight, one.capacity) for one in others) == position
 
     def predecessor(self, claim: QueuedClaim) -> QueuedClaim | None:
-        """Return the queue entry directly ahead of ``claim`` if that entry's leaving is enough to grant ``claim`` the
-        lock. Otherwise return None.
+        """Return the entry directly ahead of ``claim`` in the lock's queue, provided that ``claim`` is certain to get
+        the lock once that entry releases it. Otherwise return None.
         """
         position = self._positions[claim.key]
         ahead = self.claims[position - 1] if position else claim

@@ -59,7 +59,7 @@ def _key_value(message: bytes) -> KeyValue:
 
 
 class ResponseHeader(NamedTuple):
-    """The revision of etcd at the time of a reply, and the term number of etcd's leader."""
+    """The header of an etcd response: the key-value store's current revision, and the current Raft term."""
 
     revision: int = 0
     term: int = 0

@@ -68,7 +68,7 @@ def _compare(keys: KeyRange, result: int, target: tuple[int, int], value: int) -
 
 
 def absent(keys: KeyRange) -> bytes:
-    """Return the condition that no key in this range exists."""
+    """Return an etcd transaction condition that is true if no key exists in the range ``keys``."""
     return _compare(keys, _EQUAL, _CREATE, 0)
 
 
@@ -240,5 +240,5 @@ def watch(id: int, keys: KeyRange, revision: int, deletes_only: bool) -> bytes:
 
 
 def unwatch(id: int) -> bytes:
-    """Return the etcd message that stops watching keys."""
+    """Return the encoded request that cancels the etcd watch with this ``id``."""
     return data(2, number(1, id))

@@ -39,8 +39,8 @@ MAX_KEYS = 4096
 
 DELETED_AT_ONCE = 60
 
-# `LinkState._current` holds one etcd lease for each TTL in seconds. Under this impossible TTL it holds the lease for
-# tombstones, the keys that record that a client has left a lock's queue.
+# Tombstones (keys recording that a client has left a lock's queue) have an etcd lease of their own. The dict
+# `LinkState._current` stores etcd leases by TTL, so this impossible TTL serves as the dict key for that lease.
 _TOMBSTONES = -1.0
 
 if sys.platform == "linux":
@@ -67,12 +67,15 @@ class EtcdLease:
         self._check_at = 0.0  # This is the earliest time for the next scan of `claims` for expired locks.
 
     def is_fresh(self, ttl_s: float) -> bool:
-        """Return whether the etcd lease lasts long enough for a new lock of ``ttl_s`` seconds."""
+        """Return whether a lock with a TTL of ``ttl_s`` seconds can use this etcd lease without extending it first.
+
+        That requires at least ``ttl_s`` seconds, and at least 90% of the lease's full length, to remain.
+        """
         return self.end - now() >= max(ttl_s, 0.9 * self.length_s)
 
     def overdue(self) -> list[OwnClaim]:
-        """Return this client's lock entries that have outlived their own TTL but are still
-        attached to this etcd lease.
+        """Return the lock requests whose own TTL has run out, but which still exist in etcd because they are attached
+        to this shared etcd lease.
         """
         at = now()
         if at < self._check_at:
@@ -108,8 +111,8 @@ class OwnClaim:
         self.waited = False
         self.admitted = False
         self.wanted = False
-        # From this time on, renewing the lease also reads the lock's whole queue, in case the watch
-        # on it has failed silently.
+        # Once this time has passed, the next lease renewal also reads the lock's whole queue. This guards against an
+        # etcd watch that has silently stopped reporting changes.
         self.list_at = 0.0
         self.seen = 0  # the latest etcd revision at which this client was known to be waiting for the lock
         # These are etcd transaction conditions. As long as they are true, this client is still waiting for the lock.
@@ -120,23 +123,27 @@ class OwnClaim:
         self.watches: dict[bytes, Any] = {}
 
     def renew(self, at: float) -> None:
-        """Move the expiry of this lock request forward, after a renewal that was sent at the time ``at``."""
+        """Extend the expiry time of this entry in a lock's queue after its etcd lease was renewed. ``at`` is the time
+        at which the renewal was sent.
+        """
         self.end = at + self.lease.length_s
 
 
 class LinkState:
-    """The locks that one client has or waits for, and the client's etcd leases."""
+    """The local state of one etcd client: the locks that it holds or waits for, and the etcd
+    leases that keep them alive.
+    """
 
     def __init__(self, space: bytes) -> None:
         # Threads can share these attributes without a mutex, because each change is a single atomic step in CPython.
         self.space = space
         # Maps (lock address, claim id) to the claim, which is this client's entry in that lock's queue.
         self.claims: dict[tuple[str, str], OwnClaim] = {}
-        # Tracks the queue entries that may exist in etcd because the request to create them got no reply. Each value is
-        # the slot number used in the entry's etcd key.
+        # These queue entries may or may not exist in etcd, because the request to create them got no reply. Each is
+        # mapped to its slot: the number that makes its etcd key unique.
         self.unanswered: dict[tuple[str, str], int] = {}
         self.leases: dict[int, EtcdLease] = {}
-        # TTL in seconds -> the etcd lease to attach new locks with that TTL to.
+        # Locks with the same TTL share one etcd lease. This maps each TTL in seconds to the lease to use for new locks.
         self._current: dict[float, EtcdLease] = {}
         self._keys: dict[Turnstile, TurnstileKeys] = {}
         self.stop_watching: Callable[[OwnClaim], None] = lambda claim: None
@@ -224,8 +231,8 @@ class LinkState:
     def extend(self, leases: Sequence[EtcdLease]) -> Operation[None]:
         """Renew the given etcd leases with one keep-alive request.
 
-        Several locks may share an etcd lease. The keys of those that have already expired are deleted first, so that
-        the renewal does not keep them alive.
+        Several locks may share one etcd lease. If any of these locks has already expired, its key is deleted first, so
+        that the renewal does not keep it alive.
         """
         yield from self._delete_overdue(leases)
         sent = now()

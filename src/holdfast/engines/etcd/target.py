@@ -102,7 +102,8 @@ def target_at(url: str) -> EtcdTarget:
     scheme, _, rest = url.partition("://")
     rest, _, query = rest.partition("?")
     if "@" in query:
-        # The URL was split inside the password, so the error must not show any part as a host.
+        # An @ after the ? suggests that the password contains a ?. What looks like a host may then be part of the
+        # password, so the error message must not quote it.
         raise Misuse(
             f"this {scheme}:// URL has an @ after its hosts: write it as %40; in a password, write / as %2F, "
             "? as %3F and @ as %40"

@@ -26,7 +26,7 @@ from .watcher import ClaimWatcher
 
 
 class TurnstileOperations:
-    """Joins and leaves the queues of locks in etcd, and renews leases."""
+    """The lock operations of one client on etcd: joining a lock's queue, leaving it, and renewing leases."""
 
     # Most methods are generators: they yield requests to etcd, and are sent the replies. `watcher` is None until this
     # client wants notifications about its locks.
@@ -43,7 +43,8 @@ class TurnstileOperations:
         resent = name in state.unanswered
         slot = own.slot if own else state.unanswered.get(name, -1)
         taken: set[int] = set()
-        # This is the etcd revision at which this client last read the lock's queue and found the lock available.
+        # `seen` is the etcd revision at which this client last read the lock's queue and found the lock
+        # available. It is 0 until then.
         seen = 0
         for _ in range(TRIES):
             sent = now()
@@ -118,7 +119,7 @@ class TurnstileOperations:
         return self._status(own, queued, queue)
 
     def _mark_wanted(self, keys: TurnstileKeys, queue: ClaimQueue, lease: EtcdLease) -> Operation[None]:
-        """Tell the holders of a lock that another client wants it."""
+        """Write an etcd key that tells the holders of a lock that another client has tried to acquire it."""
         # This is called when a non-blocking attempt was refused. Such an attempt leaves no entry in the queue, so write
         # a separate key for the holders to see.
         if queue.admitted and not queue.is_marked(last := queue.claims[queue.admitted - 1]):
@@ -183,8 +184,8 @@ class TurnstileOperations:
                 tried = True
                 (reply,) = yield [txn([created_at(key, own.token)], [delete(key)])]
             if isinstance(reply, Unavailable):
-                # `Unavailable` means that this delete was not executed, so reset the flag that says whether the queue
-                # entry may already have been deleted.
+                # `own.leaving` records that the queue entry may have been deleted. `Unavailable` means that this delete
+                # was not executed, so only an earlier attempt (`tried`) can have deleted it.
                 own.leaving = tried
             if not state.has_expired(own.lease, reply) and checked(reply).succeeded:
                 state.remove(own)
@@ -246,8 +247,8 @@ class TurnstileOperations:
         for turnstile, claim in items:
             if (own := state.own_claim(turnstile, claim.id)) and claim.inbox:
                 own.renew(now())
-        # A renewal may be confirmed by an etcd leader that has since been replaced. In that case, the loop renews the
-        # leases again with the new leader.
+        # The etcd server that confirms a renewal may turn out to have lost the leadership of the etcd cluster. This
+        # loop then repeats the renewal with the new leader.
         for _ in range(TRIES):
             leases: dict[int, EtcdLease] = {}
             due: dict[int, EtcdLease] = {}
@@ -282,12 +283,12 @@ class TurnstileOperations:
             return keys, (keys.base, True), [get(keys.claims), keys.listing[1]]
         alone = own.admitted and claim.weight >= turnstile.capacity
         watched = own.wanted or (now() < own.list_at and self.watcher is not None and self.watcher.is_watching(own))
-        # Read only this client's own key instead of the whole queue, if that is enough. A group's queue has an entry
-        # for every member, so the total cost would be quadratic if each member read all of it.
+        # If possible, read only this client's own etcd key instead of the whole queue. This matters for groups, which
+        # use a queue with one entry per member: if every member read all entries, the total cost would be quadratic.
         if (alone and watched) or (turnstile.announces and not claim.weight):
             return own.keys, (own.key, False), [get(KeyRange(own.key), keys_only=True)]
-        # Read the lock's whole queue now, and again after one TTL. This is done from time to time even if etcd is
-        # watching the queue for this client, because a watch can fail silently.
+        # Read the lock's whole queue, and schedule the next full read for one TTL from now. These periodic reads are
+        # needed even while an etcd watch reports changes of the queue, because a watch can fail silently.
         own.list_at = now() + claim.ttl_s
         return own.keys, (own.keys.base, False), own.keys.listing
 
@@ -315,9 +316,9 @@ class TurnstileOperations:
 
 def _enter(keys: TurnstileKeys, key: bytes, claim: Claim, lease: EtcdLease, seen: int | None) -> EtcdRequest:
     """Return the etcd request that adds an entry to the queue of a lock."""
-    # The request is a transaction. It fails if `key` already exists, or if a tombstone shows that this entry was
-    # already released. It also fails if another client has joined the queue since the etcd revision `seen`. If `seen`
-    # is None, it fails instead if a client in the queue has specified a different number of permits for the lock.
+    # The request is a transaction that fails in three cases. First, `key` already exists. Second, a tombstone shows
+    # that this entry was already released. Third, another client has joined the queue since the etcd revision `seen`.
+    # If `seen` is None, the third case is instead that a queued client disagrees about the lock's number of permits.
     own, tombstone = KeyRange(key), keys.tombstone(claim.id)
     others = keys.same_capacity if seen is None else [created_before(keys.claims, seen + 1)]
     value = b'{"id":%b,"owner":%b,"payload":"%b","entered_at":%.3f}' % (

@@ -27,7 +27,9 @@ from .watches import KeyWatch, KeyWatches, WatchCallback
 
 
 class ClaimWatcher:
-    """Watches the locks that a client has or waits for, and notifies the client of changes."""
+    """A watcher of the etcd keys of the locks that a client holds or waits for. It notifies the client when a lock is
+    granted, lost, or wanted by another client.
+    """
 
     # The watcher runs on the event loop `loop`, but any thread may call its methods.
 
@@ -96,7 +98,9 @@ class ClaimWatcher:
     def _on_deletion_for_first(
         self, own: OwnClaim, blocker: bytes, admitted_if: Sequence[KeyCondition]
     ) -> WatchCallback:
-        # A single etcd watch covers all keys of the lock's queue, because etcd orders events only within one watch.
+        # This callback is for the first waiter in a lock's queue. It must know whether its own key was deleted
+        # before that of the client ahead (`blocker`). etcd orders events only within one watch, so a single
+        # watch covers the whole queue.
         check = self._on_deletion(own, blocker, admitted_if)
 
         def on_events(events: list[WatchEvent] | None) -> None:

@@ -70,13 +70,14 @@ class KeyWatch:
 
     @property
     def _starts_from_now(self) -> bool:
-        # Start a new watch for deletions at the current revision, because an etcd watch that starts at a past revision
-        # may get its events up to 100 ms late.
+        # The first time that a deletions-only watch is started, it begins at etcd's current revision. If it began at a
+        # past revision, etcd could deliver its events up to 100 ms late.
         return self.deletes_only and self._starts == 1
 
     def on_started(self, revision: int) -> None:
         """Process etcd's message that the watch has started."""
-        # If changes from before the start may have been missed, the watch's callback is called with None to say so.
+        # If any changes to the keys may have been missed before the watch started, report that by calling
+        # `self.callback` with None.
         from_now, restarted = self._starts_from_now, self._starts > 1
         missed = restarted or (from_now and not 0 < revision < self.revision)
         if missed:  # after a restart, etcd may leave out deleted history without a warning (etcd-io/etcd#18089)
@@ -117,7 +118,9 @@ class KeyWatches:
         return self._call is not None
 
     def add(self, keys: KeyRange, revision: int, callback: WatchCallback, *, deletes_only: bool = False) -> KeyWatch:
-        """Start to watch a range of etcd keys."""
+        """Start to watch the etcd key range ``keys`` from ``revision`` on, and return the watch. Changes
+        are passed to ``callback``.
+        """
         # Changes are reported from `revision` on, or only new ones if that is 0. `callback` is called with new events,
         # or with None if some may have been missed.
         new = KeyWatch(next(self._ids), keys, revision, callback, deletes_only, self._loop.create_future())

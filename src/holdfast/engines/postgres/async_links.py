@@ -89,7 +89,9 @@ class AsyncPostgresLink:
         return outcomes
 
     def _clean_up(self, shared: SharedPostgresConnection) -> None:
-        """Delete unused database rows in the background."""
+        """Start a background task that deletes unused rows from holdfast's tables, if a cleanup is due. The task uses
+        the connection ``shared``.
+        """
         call = self._cleanup.due()
         if call is not None and not shared.closed:
             self._cleaning = asyncio.create_task(self._run_cleanup(shared, call), name="holdfast-postgres-sweep")

@@ -52,7 +52,9 @@ class PostgresConnection:
     # settings or prepare statements, because other programs use the same server sessions.
 
     def __init__(self, target: Postgres, timeout_s: float, made: Any = None) -> None:
-        """Connect to a PostgreSQL server."""
+        """Connect to the PostgreSQL server ``target``, or take over ``made``, a psycopg
+        connection that is already open.
+        """
         self.where = target.where
         self.target = target
         self.closed = False
@@ -90,7 +92,9 @@ class PostgresConnection:
             raise
 
     def error_of(self, result: Any) -> HoldfastError:
-        """Return the exception for an error result. Mark this connection as closed if the error made it unusable."""
+        """Convert the libpq ``result`` of a failed statement to an exception, and return it. Mark this connection as
+        closed if the error made it unusable.
+        """
         state = (result.error_field(SQLSTATE) or b"").decode()
         text = (result.error_field(pq.DiagnosticField.MESSAGE_PRIMARY) or b"").decode(errors="replace")
         if state in errors.CONNECTION_ENDED or state in errors.SCHEMA_MISSING:
@@ -195,7 +199,9 @@ class PostgresConnection:
     # The following methods send pipelined SQL statements and receive their results.
 
     def send(self, call: Call, waiter: Any, begins: bool) -> None:
-        """Send one SQL statement to PostgreSQL in pipeline mode, without waiting for its result."""
+        """Send one SQL statement with its parameters (``call``) to PostgreSQL in pipeline mode,
+        without waiting for its result.
+        """
         # `waiter` is an object by which the caller recognises the result when it arrives. If `begins` is true, the
         # statement runs in an explicit transaction with the isolation level READ COMMITTED.
         statement = call[0]
@@ -236,8 +242,8 @@ class PostgresConnection:
         while self.waiters and not pg.is_busy():
             result = pg.get_result()
             if result is None:
-                # After the last result of a query, libpq returns None. It returns None again if no more results have
-                # arrived.
+                # libpq returns None after the last result of each query. Two Nones in a row mean that no
+                # more results have arrived.
                 if was_none:
                     break
                 was_none = True
@@ -284,11 +290,13 @@ class PostgresConnection:
     def exchange(
         self, calls: Sequence[Call], timeout_s: float, begins: bool = False, last: Call | None = None
     ) -> list[Any]:
-        """Send several SQL statements to PostgreSQL in one pipeline, and wait for their results.
+        """Send the SQL statements ``calls`` to PostgreSQL in one pipeline, and return their results.
 
-        Return each statement's result, or an `OutcomeUnknown` exception in its place if it does not arrive in time.
-        With ``begins``, each runs in an explicit transaction. ``last`` is sent after the others but not waited for;
-        `late_result` returns its result.
+        A result that does not arrive in time is replaced by an `OutcomeUnknown` exception. If ``begins`` is true, each
+        statement runs in an explicit transaction.
+
+        ``last`` is an optional final statement whose result is not waited for. Get that
+        result later from `late_result`.
         """
         replies: list[Any] = [None] * len(calls)
         missing = len(calls)

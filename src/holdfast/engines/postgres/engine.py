@@ -91,7 +91,9 @@ class PostgresEngine:
         return (self._space + name).encode()
 
     def _channel(self, turnstile: Turnstile) -> str:
-        """Return the notification channel for changes of a queue."""
+        """Return the name of the LISTEN/NOTIFY channel that announces changes to the queue of the
+        lock or group ``turnstile``.
+        """
         # PostgreSQL limits the length of channel names, so use a hash of the lock's address.
         key = f"{self.target.schema} ".encode() + self._key(turnstile.address)
         return f"holdfast_{hashlib.sha256(key).hexdigest()[:32]}"
@@ -233,7 +235,8 @@ def _parse_enter(turnstile: Turnstile, reply: bytes) -> ClaimStatus:
     # Raise `Misuse` if the queue is in use with a different capacity.
     if reply.startswith(b"C "):
         raise rule.other_capacity(turnstile, int(reply[2:]))
-    # A fifth field, if any, concerns the advisory locks used for waiting (see turns.sql) and is ignored here.
+    # The first four fields of the reply are the status of the lock request. A fifth may follow, which is needed only
+    # for waiting on PostgreSQL advisory locks (see turns.sql).
     return _status(*reply.split()[:4])
 
 

@@ -97,7 +97,9 @@ def read_facts(engine: PostgresEngine, timeout_s: float, measure_s: float) -> En
 
 
 def access_of(pg: Any) -> ServerAccess | None:
-    """Return the host that a libpq connection has reached, and how secure the connection is. None for a Unix socket."""
+    """Return the host of the libpq connection ``pg``, and whether the connection is authenticated, encrypted and
+    verified. Return None if it uses a Unix socket.
+    """
     host = pg.host.decode()
     if host.startswith(("/", "@")):
         return None
@@ -126,7 +128,9 @@ def _pooler(queries: _HealthQueries, pid: int) -> str:
 
 
 def _schema(queries: _HealthQueries, schema: str, says: dict[str, str]) -> None:
-    """Find out whether holdfast's database schema exists, and which rights on it this role has."""
+    """Check whether holdfast's schema exists in the PostgreSQL database, and which privileges the current role has on
+    it. Add the findings to the dict ``says``.
+    """
     # The results are added to `says`, the dict of facts about the server that `holdfast doctor` evaluates.
     ((stands, creates),) = queries.rows(
         "SELECT EXISTS (SELECT FROM pg_catalog.pg_class JOIN pg_catalog.pg_namespace ON pg_namespace.oid = relnamespace"

@@ -76,8 +76,9 @@ class PostgresLink:
     def _enter(self, request: Request[T], turn: TurnWait, until: float) -> T:
         """Send ``request``, which adds this client to a lock's queue, and return its result. ``until`` is the deadline.
 
-        If possible, the same PostgreSQL connection then blocks on an advisory lock held by the client ahead in the
-        queue, so that it wakes as soon as that client leaves. ``turn`` tracks this wait.
+        If the client has to wait, the connection is kept for that wait where possible, and ``turn`` tracks it. The
+        connection blocks on a PostgreSQL advisory lock held by the preceding client in the queue, and so wakes as
+        soon as that client leaves.
         """
         try:
             with (borrowed := _BorrowedConnection(self._pool, until)) as connection:
@@ -95,8 +96,8 @@ class PostgresLink:
     def _pass_on(self, request: Request[T], own: PostgresConnection, until: float) -> T:
         """Release a lock by running ``request``, and wake the next client in the lock's queue.
 
-        That client is blocked on a PostgreSQL advisory lock held by the connection ``own``. So the request runs on that
-        connection, and releases the advisory lock too.
+        The next client is waiting for a PostgreSQL advisory lock that this client holds on the connection ``own``. The
+        request is therefore sent on that connection, where it also releases the advisory lock.
         """
         with _BorrowedConnection(self._pool, until, own) as connection:
             (reply,) = connection.exchange([self._turns.passing_on(request.body, connection)], _left_s(until))

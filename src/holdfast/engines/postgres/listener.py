@@ -37,7 +37,9 @@ Probe = Callable[[str | None, float], bool]
 
 
 def signals_of(payload: str, address: str | None) -> list[Signal]:
-    """Return the changes of locks that a notification from PostgreSQL reports."""
+    """Parse the ``payload`` of a PostgreSQL NOTIFY message into a list of lock notifications, such
+    as "the lock was granted".
+    """
     # If the notification came on the channel that reports changes to one queue, `address` is the address of that queue.
     # It is '' for notifications sent to this client in particular.
     if address:
@@ -78,7 +80,11 @@ class PostgresListener:
     # The following methods are called by the client's other threads, not by the listener's own thread.
 
     def start(self, probe: Probe, timeout_s: float) -> None:
-        """Connect to the server and start to receive notifications."""
+        """Connect to PostgreSQL, and start the thread that receives notifications.
+
+        If listening uses a separate URL, call ``probe`` to send a test notification, and raise `Misuse` unless it
+        arrives within ``timeout_s`` seconds.
+        """
         # `probe` sends a notification, to test whether notifications arrive.
         until = monotonic() + timeout_s
         self._connect(until)

@@ -38,7 +38,7 @@ class PostgresReplies:
         return request.parse(reply.get_value(0, 0))
 
     def must_resend(self, reply: Any) -> bool:
-        """Return whether a call to PostgreSQL has to be repeated, because the server has rolled it back."""
+        """Return whether ``reply`` shows that PostgreSQL rolled back a call, which therefore has to be sent again."""
         if isinstance(reply, Exception) or reply.status != ERROR:
             return False
         state = (reply.error_field(SQLSTATE) or b"").decode()

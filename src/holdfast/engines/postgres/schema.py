@@ -146,8 +146,8 @@ def script(schema: str) -> bytes:
 
 def is_current(schema: str) -> str:
     """Return an SQL expression that is true if the schema has all columns and functions of this release."""
-    # An older schema lacks two features: resizing a semaphore, and using advisory locks to wake
-    # only the next waiting client.
+    # Test for the two things that schemas created by older releases lack: the column for resizing a semaphore, and the
+    # function for waking only the next waiting client by an advisory lock.
     return f"({_has_sizes(schema)} AND pg_catalog.to_regprocedure('\"{schema}\".{_NEWEST}') IS NOT NULL)"
 
 
@@ -163,7 +163,9 @@ def _has_sizes(schema: str) -> str:
 
 
 def extension(schema: str) -> str:
-    """Return the SQL that brings a database schema of an older release up to date."""
+    """Return the SQL that upgrades holdfast's tables and functions in ``schema``, if an older
+    release of holdfast created them.
+    """
     # The SQL changes nothing if the current database role does not own the schema, or if other transactions keep the
     # table locked. The lock_timeout below is shorter than PostgreSQL's deadlock timeout, so that the upgrade gives up
     # before deadlock detection can abort another client's transaction.

@@ -16,7 +16,8 @@ log = get_logger("holdfast.postgres")
 class SharedPostgresConnection:
     """A connection to a PostgreSQL server, shared by all tasks of an event loop."""
 
-    # If a task is cancelled while it waits for a result, that result is dropped, and the other tasks are not disturbed.
+    # If a task is cancelled while it waits for the result of its query, that result is discarded when it arrives. The
+    # other tasks on the connection are not affected.
 
     def __init__(self, connection: PostgresConnection) -> None:
         self.connection = connection
@@ -91,7 +92,10 @@ class SharedPostgresConnection:
             self._fail(unknown)
 
     def _fail(self, error: OutcomeUnknown, unsent: Sequence[asyncio.Future[Any]] = ()) -> None:
-        """Close the connection because of an error, and raise the error in all tasks that wait for a result."""
+        """Close the connection because of ``error``, and pass that error to every task that is waiting for a result.
+
+        ``unsent`` holds the futures of calls that have not been sent yet. They get the error, too.
+        """
         log.info("the connection to PostgreSQL at %s is closed: %s", self.connection.where, error)
         self.close()
         futures = [*self.connection.waiters, *unsent]

@@ -44,7 +44,8 @@ class SignalSource:
     possible, and polling otherwise.
     """
 
-    # Polling is needed if all connections go through a pooler that does not pass notifications on.
+    # Polling is needed if the client can reach PostgreSQL only through a connection pooler that does
+    # not forward NOTIFY messages.
 
     def __init__(self, target: Postgres, inbox: str, probe: Probe) -> None:
         self._target = target
@@ -55,7 +56,8 @@ class SignalSource:
         self._lock = threading.Lock()
         self._listener: PostgresListener | None = None
         self._poller: SignalPoller | None = None
-        # These are the ids of this client's lock requests that end if the connection for notifications is lost.
+        # These are the ids of this client's lock requests whose leases are tied to the LISTEN connection. They end
+        # if that connection is lost.
         self._tied: set[str] = set()
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
@@ -159,11 +161,11 @@ class SignalSource:
                 )
 
     def note(self, request: Request[Any], outcome: Any) -> None:
-        """Keep track of the locks that this client holds or waits for, given a ``request`` to join or leave a lock's
-        queue and its ``outcome``.
+        """Update the set of locks that this client holds or waits for, after a ``request`` to join or leave a lock's
+        queue has returned ``outcome``.
 
-        This is done only with the option ``ends_with_connection``, under which the client loses these locks if its
-        connection for notifications breaks.
+        The set is kept only if the option ``ends_with_connection`` is on. With that option, the client loses these
+        locks when its notification connection breaks.
         """
         if self._target.ends_with_connection and request.op in ("enter", "leave"):
             claim = request.body[1][1].decode()

@@ -80,9 +80,10 @@ class Postgres:
 
     @property
     def hosts(self) -> list[str]:
-        """The hosts in the URL, the environment or a service file, as libpq reads them.
+        """The PostgreSQL hosts that libpq would connect to, taken from the URL, the environment
+        variables or a service file.
 
-        A folder or '' means a Unix socket on this machine.
+        A directory path or an empty string stands for a Unix socket on this machine.
         """
         defaults = psycopg.pq.Conninfo.get_defaults()
         params: dict[str, Any] = {option.keyword.decode(): (option.val or b"").decode() for option in defaults}
@@ -143,7 +144,8 @@ def _split_options(url: str) -> tuple[str, dict[str, str]]:
     parse_options(query)
     base = (login[0] if login else "") + base
     options: dict[str, str] = {}
-    # Leave these options encoded, because libpq is stricter than Python about % in options.
+    # `rest` collects the URL options that are meant for libpq. They are passed on without percent-decoding, because
+    # libpq's rules for % are stricter than Python's.
     rest: list[str] = []
     for pair in filter(None, query.split("&")):
         name, _, value = pair.partition("=")

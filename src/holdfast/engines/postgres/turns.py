@@ -51,9 +51,11 @@ class PostgresPool(ConnectionPool[PostgresConnection]):
 
 
 def release_turn_lock(connection: PostgresConnection) -> Call:
-    """Return the SQL call that releases the "turn lock" of ``connection``, and mark that lock as released.
+    """Return the SQL call that releases the PostgreSQL advisory lock held by ``connection``, and record that the
+    connection no longer holds it.
 
-    A turn lock is a PostgreSQL advisory lock on which the next client in a lock's queue waits.
+    This advisory lock is called a turn lock, because the next client in a lock's queue blocks
+    on it until its turn comes.
     """
     lock = connection.turn
     assert lock is not None
@@ -78,24 +80,24 @@ class TurnWait:
 
 
 class TurnWaits:
-    """The state with which one thread of a client waits on a "turn lock": a PostgreSQL advisory lock held by its
-    predecessor in a lock's queue.
+    """A helper that lets a thread wait for its turn in a lock's queue by blocking on a PostgreSQL advisory lock.
 
-    This way a release wakes only the next client. The class implements the `SignalReading` protocol
-    for PostgreSQL connections.
+    The client just ahead in the queue holds that advisory lock, so a release wakes only the next client. This class
+    implements the `SignalReading` protocol for PostgreSQL connections.
     """
 
     def __init__(self, pool: PostgresPool) -> None:
         self.deliver: Deliver = lambda signal: None
         self._pool = pool
-        # This holds the wait for an advisory lock that is in progress, if any; only one thread may wait at a time. It
-        # is a dictionary because `setdefault` is atomic, so exactly one thread succeeds in adding its wait.
+        # Only one thread at a time may wait for an advisory lock, and this dictionary holds its wait. Threads compete
+        # for that place with the atomic `setdefault`, so exactly one of them gets it.
         self._turns: dict[str, TurnWait] = {}
         self._threads = threading.local()
-        # This is the id of the waiting thread while it delivers its own wake-up, and 0 at all other times.
+        # While the thread that waited for the advisory lock is delivering the result, this is its thread id, so that
+        # `interrupt` does not wake it needlessly. Otherwise it is 0.
         self._delivering = 0
-        # On these connections, PostgreSQL is still blocked waiting for an advisory lock, although the
-        # client has stopped waiting.
+        # These connections are busy with an abandoned query: it is still waiting for an advisory lock on the server,
+        # although the client has given up.
         self._busy: list[PostgresConnection] = []
         self._wake_receiver, self._wake_sender = socket.socketpair()
         self._wake_receiver.setblocking(False)
@@ -110,8 +112,8 @@ class TurnWaits:
         if (nowait, weight, capacity, channel, tied) != (b"f", b"1", b"1", b"", b"f"):
             return None
         if address is None or b":semaphore:" in address:
-            # A semaphore's clients cannot wait on the advisory lock of the client ahead of them. That is true even with
-            # a capacity of 1, because the capacity may change.
+            # Waiting on the preceding client's advisory lock works only for exclusive locks. A semaphore never counts
+            # as one, even with a single permit, because its number of permits may change.
             return None
         turn = TurnWait()
         return turn if self._turns.setdefault("", turn) is turn else None
@@ -120,14 +122,15 @@ class TurnWaits:
         address, claim, _, _, ttl, _, _, inbox, _, owner, payload = call[1]
         calls: list[Call] = [(ENTER_IN_TURN, (address, claim, ttl, inbox, owner, payload))]
         if connection.turn is not None:
-            # A queued client holds a "turn lock", an advisory lock on which the next client in the queue blocks.
-            # Each connection holds only one at a time, so release the previous one first. Its lock request has
-            # ended, or can continue without it.
+            # Each client in a lock's queue holds a PostgreSQL advisory lock (its "turn lock"), on which the next client
+            # blocks. A connection holds only one of these at a time, so first release the one left from an earlier lock
+            # request. That request has ended, or can continue without it.
             calls.insert(0, release_turn_lock(connection))
         reply = connection.exchange(calls, timeout_s, last=(AWAIT_TURN, (address, b"%d" % (WAIT_S * 1000))))[-1]
         if not _waits_for_turn(_text(reply)) and not connection.closed:
-            # Discard the result of `await_turn`, which runs even after an error. A later wait on this connection would
-            # take that result for its own, and could believe that it has the lock.
+            # There is nothing to wait for, but the statement `AWAIT_TURN` sent above runs anyway, even after an
+            # error. Discard its result. Otherwise a later wait on this connection would read it, and could wrongly
+            # conclude that it has the lock.
             connection.finish(UNLOCK_S)
         return reply
 
@@ -155,7 +158,8 @@ class TurnWaits:
         claim = call[1][1]
         turn = self._turns.get("")
         if turn is not None and turn.claim == claim and turn.reader is None:
-            # A thread that has begun to wait still uses the connection, and gives it up itself in `end`.
+            # No thread is waiting on this request's connection, so it can be given up here. If a thread were waiting,
+            # that thread would give it up itself, in `end`.
             self.forget(turn)
         for connection in self._pool:
             if connection.turn is not None and connection.turn.claim == claim:
@@ -202,8 +206,8 @@ class TurnWaits:
         if result is not None and turn is not None and connection is not None:
             turn.connection = None
             self._pool.give_back(connection)
-            # If the result does not say that the lock was granted, deliver `NUDGE`. The client then asks the engine for
-            # its status, and is woken by ordinary notifications from then on.
+            # Turn the query's result into notifications for the waiting thread. If the lock was not granted, send
+            # `NUDGE`, which makes that thread ask the server for its status and then wait for ordinary notifications.
             self._delivering = threading.get_ident()
             try:
                 for kind in _SIGNALS.get(_text(result), (model.NUDGE,)):
@@ -212,14 +216,14 @@ class TurnWaits:
                 self._delivering = 0
 
     def interrupt(self) -> None:
-        # At other times the waiting thread has to wake itself, too: a signal handler may call this in the middle of the
-        # wait, which Python resumes when the handler returns.
+        # Skip the wake-up only if the waiting thread is itself delivering a notification. It is needed even when a
+        # signal handler calls this in the waiting thread, because Python resumes the wait after the handler.
         if threading.get_ident() != self._delivering:
             with contextlib.suppress(OSError):  # the socket's buffer is full, so the thread wakes anyway
                 self._wake_sender.send(b"\0")
 
-    # The following methods handle connections on which the server is still waiting for an advisory lock, so that
-    # they cannot be reused yet.
+    # The following methods manage busy connections. Such a connection cannot return to the pool yet, because its query
+    # for a PostgreSQL advisory lock is still blocked on the server.
 
     @property
     def is_busy(self) -> bool:
@@ -248,7 +252,10 @@ class TurnWaits:
 
 
 def _waits_for_turn(reply: bytes) -> bool:
-    """Return whether a reply of the SQL function ``enter_in_turn`` names a claim whose turn lock to wait for."""
+    """Return whether this client must wait for the advisory lock of the client ahead of it in a lock's queue.
+
+    ``reply`` is the result of the SQL function ``enter_in_turn``, which added this client to the queue.
+    """
     return reply.split()[5:] not in ([], [b"0"])
 
 

@@ -34,9 +34,10 @@ failed."""
 
 
 def read(size: int, keys: bytes, wanted: Sequence[str] | None, with_value: bool = True) -> Operation[CellSnapshot]:
-    """Read a cell (a stored value with keyed entries) from a majority of the ``size`` Redis servers that keep it.
+    """Read a cell, which is a stored value plus a dictionary of entries, from a majority of the ``size``
+    Redis servers that keep it.
 
-    ``keys`` holds the cell's Redis keys, already encoded. With ``with_value=False``, the value is left out.
+    ``keys`` holds the cell's Redis keys, already encoded. With ``with_value=False``, only the entries are read.
     """
     # `wanted` has the keys of the entries to read; None means all.
     args = [b"all"] if wanted is None else [b"keys", *(key.encode() for key in wanted)]
@@ -86,7 +87,10 @@ def _age_key(reply: Sequence[Any]) -> tuple[int, int, int, int, bytes]:
 
 
 def _snapshot(reply: Sequence[Any], fenced: Sequence[Any]) -> CellSnapshot:
-    """Decode the content of a cell (a stored value) from the reply of a Redis server."""
+    """Build a `CellSnapshot` (a stored value with its version and entries) from a Redis server's ``reply`` to a read.
+
+    The fencing token is taken from ``fenced``, the reply of the server that reported the highest one.
+    """
     if reply[5] or reply[3] == b"0":
         return CellSnapshot()
     pairs = zip(reply[9][::2], reply[9][1::2], strict=True)

@@ -63,16 +63,16 @@ def _script(body: str) -> Script:
     return Script(LAYOUT_LINE, NODE, _CELL, body)
 
 
-# Each script below runs on one Redis server, and reads or writes a cell (a value that only a lock's holder
-# may write). Except in READ, the first four arguments identify the writer: the lock's address, the fencing token, the
-# id of the lock request, and how many times that holder has opened the cell. The comment on each script
-# lists only its other arguments.
+# Each script below runs on one Redis server. It reads or writes a cell, a stored value that only a lock's holder
+# may write. All scripts except READ start with four arguments that identify the writer: the lock's address, the
+# fencing token, the id of the lock request, and how many times this holder has opened the cell. The comments on the
+# scripts leave out these four.
 
-# This script opens a cell (a stored value) for a new lock holder: it raises the cell's fencing token, so that
-# earlier holders can no longer write. It returns {outcome, token, at, in, version, op, stands, value}. `outcome` is
-# 1 on success, and 0 if a later holder has already opened the cell. It is 2 if the cell belongs to another lock,
-# whose name then replaces `value`. `at`, `in`, `version` and `op` identify the last write. `stands` is 0 if this
-# server may have lost the cell.
+# This script opens a cell (a stored value) for a new lock holder. It raises the cell's fencing token, so that earlier
+# holders can no longer write. It returns {outcome, token, at, in, version, op, stands, value}. `outcome` is 1 on
+# success, 0 if a later holder has already opened the cell, and 2 if the cell belongs to another lock (then `value` is
+# that lock's name). The four fields from `at` to `op` together identify the last write. `stands` is a flag that is 0 if
+# this server may have lost the cell's data.
 RAISE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return {2, token, at, within, version, '', 1, turnstile} end
 local accepted = same or newer()
@@ -81,9 +81,9 @@ return {accepted and 1 or 0, accepted and ARGV[2] or token, at, within, version,
   accepted and value()}
 """)
 
-# This script gives a cell (a stored value) a new version number, provided that this node has the expected content. The
-# arguments are four fields that identify the write which produced that content (`at`, `in`, `version` and `op`), and
-# then the new version. It returns 1 if the content now has the new version.
+# This script sets a new version number on a cell (a stored value), but only if this server's copy comes from the
+# expected write. The arguments `at`, `in`, `version` and `op` identify that write, and are followed by the new version
+# number. The script returns 1 if the cell now has the new version.
 COMMIT = _script(r"""
 if not same then return 0 end
 if at == ARGV[2] and within == ARGV[4] then return 1 end
@@ -93,18 +93,19 @@ call('HDEL', meta, 'op', 'applied')
 return 1
 """)
 
-# This script returns everything that one server stores for a cell (a value guarded by a lock). The reply is the list
-# {at, in, version, op, applied, whether it has a value, value, turnstile, token, claim, opening, entries}. `at` to
-# `applied` describe the last write, and `turnstile` to `opening` identify the lock holder that may write.
+# This script returns everything that one server stores for a cell (a value guarded by a lock). The reply is the
+# list {at, in, version, op, applied, has a value, value, turnstile, token, claim, opening, entries}. The first
+# five fields describe the last write. The fields `turnstile`, `token`, `claim` and `opening` identify the lock and
+# the holder that may write.
 DUMP = _script(r"""
 local content = value()
 return {at, within, version, op or '', applied or '', content and 1 or 0, content or '',
   turnstile or '', token or '0', claim or '', opening or '0', call('HGETALL', entries)}
 """)
 
-# Overwrite the cell (a stored value) on this server with a copy from another server. Arguments: the version, the value,
-# whether there is a value, the id of the last write, which of that write's changes took effect, and the keyed entries.
-# Returns 1 if this server has the copy afterwards.
+# This script overwrites a cell (a lock-protected value) on this server with a copy from another server. It returns 1 if
+# this server has that copy afterwards. The copy is passed as these arguments: its version, its value, a flag for
+# whether it has a value, the id of its last write, which changes of that write were applied, and its key-value entries.
 RESTORE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return 0 end
 if not same and not newer() then return 0 end
@@ -113,9 +114,9 @@ return copy(ARGV[2], ARGV[4], 5)
 """)
 
 # This script does read repair: it stores a copy of a cell (a value that only a lock's holder may write) that was read
-# from another server. Its arguments are the fencing token and the writer's count of opens at the time of the write,
-# followed by the arguments of RESTORE. It returns 1 if this server has the copy afterwards. It refuses the copy if
-# another client has since opened the cell for writing, because that client may have chosen different content.
+# from another server. The arguments are the copy's fence, version stamp and content. The script returns 1 if this
+# server has the copy afterwards. It refuses the copy if the cell was opened for writing again after that version was
+# written, because the new writer may have started from different content.
 WRITE_BACK = _script(r"""
 local function later(token, opening)
   local ahead = tonumber(token) - tonumber(ARGV[5])
@@ -131,10 +132,10 @@ if not stands or later(at, within) or (token and later(token, opening)) then ret
 return copy(ARGV[5], ARGV[6], 7)
 """)
 
-# This script writes a cell (a value that only a lock's holder may write). Arguments: the expected version, the id of
-# this write, whether there is a value, the value, and the changes to entries. Returns {outcome, token, version, which
-# changes were applied}. The outcome is 1 if the cell was written, 0 if the permission to write has passed to another
-# client, and 3 if this server has missed an earlier write.
+# This script writes a cell (a value that only a lock's holder may write). Its arguments are the expected version, the
+# id of this write, a flag for whether a value is given, the value, and the changes to the cell's key-value entries. It
+# returns {outcome, token, version, which changes were applied}. The outcome is 1 on success, 0 if another client now
+# has the right to write, and 3 if this server has missed an earlier write.
 PUT = _script(r"""
 if not same then
   local missed_it = not dropped and (not turnstile or turnstile == ARGV[1]) and newer()
@@ -162,11 +163,11 @@ call('HSET', meta, 'op', ARGV[6], 'applied', applied)
 return {1, token, tostring(version), applied}
 """)
 
-# This script reads a cell (a stored value with key-value entries). Unlike the scripts that write, it has no arguments
-# that identify a writer. The first argument says whether to return the value. The rest are either 'all', or 'keys' and
-# the keys of the entries to return. It returns {stands, at, in, version, op, dropped, token, claim, value, entries}.
-# `stands` is 0 if this server may have lost the cell, `at` to `op` identify the last write, and `token` and `claim`
-# identify who may write now.
+# This script reads a cell (a stored value with key-value entries). Unlike the scripts that write, it needs no arguments
+# that identify the writer. Its first argument says whether to return the value. The rest are either 'all', or 'keys'
+# followed by the keys of the entries to return. The reply is {stands, at, in, version, op, dropped, token, claim,
+# value, entries}. `stands` is 0 if this server may have lost the cell. `at`, `in`, `version` and `op` identify the last
+# write. `dropped` is 1 if the cell was deleted. `token` and `claim` identify the lease whose holder may write now.
 READ = Script(
     LAYOUT_LINE,
     NODE,

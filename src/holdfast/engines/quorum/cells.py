@@ -44,9 +44,10 @@ NO_FENCE = [b"", b"", b"", b""]
 
 
 class CellPut(NamedTuple):
-    """A write to a cell (a stored value)."""
+    """The arguments of one write to a cell (a stored value that only a lock's holder may write)."""
 
-    # A node that receives the write twice recognizes it by its `op_id`.
+    # `op_id` is a unique id for this write. It lets a server recognize a repeated request, so that the
+    # write is not applied twice.
 
     fence: Fence
     version: int
@@ -94,12 +95,14 @@ def _nodes_with(replies: Replies, outcome: int) -> list[int]:
 
 
 class OpeningChoice:
-    """A record of which copy of a replicated value (a cell) a client chose as the newest when it opened the value for
-    writing. It has the version stamp and the content of that copy.
+    """The copy of a replicated value that a client has chosen as its starting point for writing.
+
+    When a client opens the value for writing, it compares the servers' copies and chooses the newest. ``newest`` is the
+    version stamp of that copy, and ``content`` is its content.
     """
 
-    # A retried request to open the cell must choose the same version as the first attempt, because some servers may
-    # have stored that version already.
+    # The choice is remembered so that a retry uses the same copy as the first attempt, which may already have written
+    # that copy to some servers.
 
     __slots__ = ("content", "newest")
 
@@ -109,14 +112,14 @@ class OpeningChoice:
 
 
 def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Operation[CellReply]:
-    """Open a cell (a value that only a lock's holder may write) for writing on a majority of the ``size`` Redis
-    servers, and return a reply with its value.
+    """Make the caller the only permitted writer of a cell, a value that is replicated on ``size`` Redis servers. A
+    majority of them must agree. Return a reply that contains the current value.
 
     ``keys`` are the cell's encoded Redis keys, and ``fence`` carries the fencing token of the caller's lease.
-    ``choice`` remembers across retries which version of the cell was chosen as the newest.
+    ``choice`` remembers which version of the value was found to be the newest, so that a retry uses the same one.
     """
-    # `fence` is stored with the cell on a majority of the servers. From then on, these servers refuse writes from
-    # clients that opened the cell earlier.
+    # Opening stores `fence` with the cell on a majority of the servers. These servers then refuse writes from any
+    # client that opened the cell earlier.
 
     def raised(replies: Replies) -> list[int]:
         return [node for node in _nodes_with(replies, 1) if replies[node][6] == 1]
@@ -144,8 +147,8 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Op
     if begun := newest[:2] == (fence.token, fence.opening):
         version = newest[2]
     else:
-        # On a retry, keep the content that the first attempt chose as the newest, because it may already have
-        # been copied to some nodes.
+        # `newest` identifies the latest version of the value on the servers that replied. If this is a retry, stick to
+        # the version that the first attempt chose, because it may already have been copied to some servers.
         newest = choice.newest = choice.newest or newest
         version = newest[2] + 1
     has = [node for node, stamp in stamps.items() if stamp == newest]
@@ -165,7 +168,7 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Op
 
 def stamp_of(parts: Sequence[bytes]) -> Stamp:
     """Decode the version of a cell (a stored value) from a script's reply."""
-    # The result is a tuple (a `Stamp`) that compares higher for newer versions.
+    # The result is a tuple that sorts by age: a newer version compares greater than an older one.
     at, within, version, op = parts
     return int(at), int(within), int(version), op
 
@@ -173,10 +176,13 @@ def stamp_of(parts: Sequence[bytes]) -> Stamp:
 def _commit(
     size: int, keys: bytes, fence: Fence, newest: Stamp, version: int, lacks: Sequence[int], content: CellContent | None
 ) -> Operation[None]:
-    """Finish opening a cell (a stored value) for a new lock holder: make sure that a majority of the ``size`` Redis
-    servers store its newest content, identified by ``newest``, under the holder's ``fence``.
+    """Complete a new lock holder's takeover of a cell, a value that is replicated on ``size`` Redis servers.
+
+    Make sure that a majority of the servers store the cell's latest content together with ``fence``, the new holder's
+    write permission. ``newest`` identifies that content.
     """
-    # `lacks` lists the servers whose copy of the cell is outdated. They are sent `content`, a complete up-to-date copy.
+    # `lacks` lists the servers whose copy of the cell is outdated. Each of them is sent `content`, the complete current
+    # data of the cell, to replace its copy.
     at, within, before, op = newest
     commit = call_of(scripts.COMMIT, keys, [*fence_of(fence), b"%d" % at, b"%d" % within, b"%d" % before, op,
                                           b"%d" % version])  # fmt: skip
@@ -197,7 +203,10 @@ def _commit(
 
 
 class CellContent(NamedTuple):
-    """One Redis server's copy of a cell (a stored value with entries), with its version and who may write to it."""
+    """One Redis server's copy of a cell, which is a stored value that only a lock's holder may write.
+
+    It includes the cell's key-value entries, its version (``stamp``), and the lease that may write to it (``fence``).
+    """
 
     stamp: Stamp
     applied: bytes
@@ -218,7 +227,8 @@ class CellContent(NamedTuple):
         """Encode this copy of a cell (a stored value with key-value entries) as arguments for the Lua script that
         writes it to another Redis server.
         """
-        # If `op` is true, the arguments include the id of the last write to the cell.
+        # `op` says whether to include the id and the result of the cell's most recent write operation. If it is false,
+        # empty strings take their place.
         last = (self.stamp[3], self.applied) if op else (b"", b"")
         return [self.value or b"", b"0" if self.value is None else b"1", *last, *self.entries]
 
@@ -293,10 +303,12 @@ def _partly(replies: Replies, done: int) -> OutcomeUnknown | None:
 def _catch_up(
     size: int, keys: bytes, put: CellPut, version: int, done: Sequence[int], behind: Sequence[int]
 ) -> Operation[list[int]]:
-    """Copy a cell (a replicated value) from the Redis servers in ``done``, which have applied the write ``put``, to
-    those in ``behind``, which have missed an earlier write.
+    """Bring lagging Redis servers up to date with a cell (a replicated value).
+
+    The servers in ``behind`` have missed an earlier write. They get a full copy of the cell from the servers in
+    ``done``, which have applied the latest write, ``put``.
     """
-    # Return the servers in `behind` that have confirmed storing the copy.
+    # The result lists those servers of `behind` that have confirmed that they stored the copy.
     fence = put.fence
     content = yield from content_of(size, keys, done, (fence.token, fence.opening, version, put.op_id.encode()))
     if content is None:

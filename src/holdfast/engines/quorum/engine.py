@@ -60,8 +60,9 @@ _TOMBSTONE_MS = bulk(b"%d" % (TOMBSTONE_S * 1000))
 class QuorumOperation(Generic[T]):
     """An operation on several Redis servers, of which a majority must agree."""
 
-    # `start` returns a generator that yields the requests to send. Operations on the same lock request (`claim_id`) run
-    # one at a time, because one could undo the work of another.
+    # Calling `start` begins the operation: it returns a generator that yields the requests to send. `claim_id`
+    # identifies the attempt to acquire a lock to which the operation belongs. Operations with the same id run one at a
+    # time, because one could undo the work of another.
 
     __slots__ = ("claim_id", "start")
 
@@ -223,7 +224,7 @@ class QuorumEngine:
 
 
 class _ClaimAttempt:
-    """The Lua script calls that one attempt to acquire a lock sends to the Redis servers of a quorum."""
+    """A builder of the Lua script calls for one attempt to acquire a lock on a quorum of Redis servers."""
 
     def __init__(self, keys: bytes, claim: Claim, shard: bytes, number: int, waits: bool) -> None:
         self._rest = b"".join((

@@ -16,8 +16,8 @@ from .nodes import NODE_KEYS
 
 NEEDS = (*needed_commands(CHANNEL), ("INFO",), ("CONFIG", "GET", "*append*"))
 
-# This script call is used only to measure response times. Each script expects the ID of the Redis process as its last
-# argument. This call deliberately passes something else, so the script returns without doing anything.
+# This call of a Lua script is used only to measure response times. A script does nothing unless its last argument is
+# the ID of the Redis process, so this call deliberately passes a wrong one.
 CALL = ScriptCall(
     scripts.SCAN, 7, bulk("2") + NODE_KEYS + b"".join(map(bulk, ("0", "", "0", "holdfast doctor")))
 ).by_sha()

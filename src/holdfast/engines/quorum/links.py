@@ -34,8 +34,8 @@ class OneAtATime:
         self._changed = threading.Condition()
 
     def enter(self, claim_id: str, timeout_s: float) -> bool:
-        """Wait until no other thread is running an operation for the lock request ``claim_id``, then
-        reserve it for this thread.
+        """Wait until no other thread is sending requests for ``claim_id`` (one attempt to acquire a lock), and then
+        give the calling thread the sole right to do so.
         """
         # Return False if another thread's operation is still running after `timeout_s` seconds.
         with self._changed:

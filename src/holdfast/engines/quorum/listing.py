@@ -35,7 +35,7 @@ def quote(text: str) -> str:
 
 
 def unquote(text: str) -> str:
-    """Return a text from a Redis key with its original colons, which were escaped there."""
+    """Decode a name taken from a Redis key, by undoing the percent-encoding of ``:`` and ``%``."""
     return text.replace("%3A", ":").replace("%25", "%")
 
 
@@ -89,9 +89,12 @@ def list_all(
 def list_page(
     nodes: QuorumNodes, space: str, prefix: str, start: str, keys_of: Callable[[Turnstile], bytes]
 ) -> Operation[Page]:
-    """Return one page of the locks in use whose name starts with ``prefix``."""
-    # `start` is '' for the first page, and otherwise the `next` attribute of the previous page. `nodes.listed` caches
-    # the names of all locks between pages. Keep it in a local variable, because a concurrent listing may replace it.
+    """List the locks that are in use and whose names start with ``prefix``. Return one page of that list,
+    beginning at the cursor ``start``.
+    """
+    # `start` is '' for the first page, and otherwise the `next` attribute of the previous page. The names of
+    # all locks are cached in `nodes.listed` between pages. Read that attribute only once, because a
+    # concurrent listing may replace it.
     names = nodes.listed
     if not start or not names:
         names = yield from _names(nodes.size, space, "")

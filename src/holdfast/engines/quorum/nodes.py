@@ -102,7 +102,7 @@ class QuorumNode:
         return self._failures > 0
 
     def may_connect(self) -> bool:
-        """Return whether it is time to connect to the server again after a failure."""
+        """Return whether this client may try to connect to the server now, or is still backing off after a failure."""
         return self._now() >= self._connect_at
 
     def connected(self, identity: ServerIdentity) -> None:
@@ -126,7 +126,7 @@ class QuorumNode:
 class QuorumNodes(NodeGroup[int]):
     """The Redis servers of a quorum, and which of them this client can reach."""
 
-    # Tests and the simulator replace `now` and `random`.
+    # `now` (the clock) and `random` are parameters so that tests and simulations can substitute their own.
 
     kind = "quorum"
 
@@ -147,7 +147,7 @@ class QuorumNodes(NodeGroup[int]):
         self.has_served = False
         self.announced_ms = 0.0
         self.any_sits_out = False
-        self.listed: list[str] = []  # caches all lock names between the pages of a listing
+        self.listed: list[str] = []  # While locks are being listed page by page, this caches the names of all of them.
         self._readmit_at = 0.0
 
     # The following methods are hooks for the code that manages the connections to the Redis servers.
@@ -189,8 +189,8 @@ class QuorumNodes(NodeGroup[int]):
         """Return the time until which a request should wait for pending connections to the quorum's servers before
         it goes ahead without them.
         """
-        # `connected` is the number of nodes that are connected, and `connecting` lists those to which a connection is
-        # being opened. `started` is the time at which the request began, and `until` is its deadline.
+        # `connected` is the number of servers that are already connected, and `connecting` lists the servers whose
+        # connections are still being opened. The request began at the time `started`, and its deadline is `until`.
         if connected < self.majority:
             return until
         if self.has_served and all(self.all[node].is_down for node in connecting):
@@ -214,11 +214,11 @@ class QuorumNodes(NodeGroup[int]):
     def with_readmission(
         self, start: Callable[[QuorumNodes], Operation[T]], is_late: Callable[[], bool]
     ) -> Operation[T]:
-        """Run the quorum operation that ``start`` creates, and return its result.
+        """Run the operation that ``start`` creates on a quorum of Redis servers, and return its result.
 
-        A Redis server that has lost its data does not count towards a majority until it is readmitted to the quorum.
-        Any readmission that is due is done first. If the operation fails and another readmission has become due, do
-        that one too and retry once, unless ``is_late()`` is true.
+        A server that has lost its data is excluded from the quorum for a while. Before the operation, readmit any such
+        server that is ready to return. If the operation fails and a server is ready to return by then, readmit it and
+        retry once, unless ``is_late()`` says that time has run out.
         """
         if self._may_readmit():
             yield from self.readmit()
@@ -249,9 +249,10 @@ class QuorumNodes(NodeGroup[int]):
         yield from readmission.readmit(self.size, READMISSION, self.announced_ms)
 
     def announce(self, ttl_ms: float) -> Operation[None]:
-        """Tell the Redis servers the length of this client's longest lease.
+        """Tell the Redis servers that this client uses leases of up to ``ttl_ms`` milliseconds.
 
-        A server that loses its data does not take part again until all leases that it may have forgotten have expired.
+        They need this because a server that loses its data must stay out of the quorum until every lease that it may
+        have forgotten has expired.
         """
         if ttl_ms > self.announced_ms:
             yield from run_on_majority("enter", self.size, node_call(scripts.ANNOUNCE, bulk(repr(ttl_ms))))
@@ -265,8 +266,8 @@ def node_call(script: Script, *args: bytes) -> ScriptCall:
 
 
 class _ReadmissionCalls:
-    """The Lua script calls that readmit a Redis server to the quorum after it has lost its data, so
-    that its replies count again.
+    """The Lua script calls that let a Redis server rejoin the quorum after it has lost its data. Until it rejoins, its
+    replies do not count towards a majority.
     """
 
     state = node_call(scripts.STATE)

@@ -72,13 +72,14 @@ class ClaimRequests(Protocol):
 
     @property
     def take(self) -> Any:
-        """The request to a Redis server to grant the lock to this client. The reply is one of these texts:
+        """The request that asks one Redis server to grant the lock to this client. The reply is one of these strings:
 
-        - ``G token wanted``: the lock is granted. ``wanted`` is 1 if other clients wait for it, else 0.
-        - ``H token wanted``: this client had the lock already.
-        - ``W left_ms place``: the lock is not free. In ``left_ms`` milliseconds it will be, unless its lease is
-          renewed. ``place`` clients wait before this one.
-        - ``B``: this client has released the lock already, so the request has come too late.
+        - ``G token wanted``: the lock is granted with this fencing token. ``wanted`` is 1 if
+          others wait for it, else 0.
+        - ``H token wanted``: this client already held the lock.
+        - ``W left_ms place``: the lock is taken. Its lease expires in ``left_ms`` milliseconds unless it is renewed.
+          ``place`` is the number of clients that wait ahead of this one.
+        - ``B``: the request arrived too late, because this client has already released the lock.
         """
         ...
 
@@ -161,15 +162,19 @@ def take(size: int, requests: ClaimRequests, waits: bool, random: Callable[[], f
 
 
 def write_back(size: int, requests: ClaimRequests, highest: int) -> Operation[int | None]:
-    """Write the highest of the numbers that the Redis servers proposed back to a majority of them, which makes
-    it the lock's fencing token. Return that token, or None if fewer than a majority have stored it.
+    """Try to make ``highest`` the lock's fencing token by writing it to all ``size`` Redis servers.
+
+    ``highest`` is the highest token that any server proposed when it granted the lock. Return it if a majority of the
+    servers has stored it, or else None.
     """
     replies = yield QuorumRound(everywhere(size, requests.mark(highest)), acks_are_decided)
     return highest if count_acks(replies) >= majority(size) else None
 
 
 def check_in_s(replies: Replies, random: Callable[[], float]) -> float:
-    """Return after how many seconds a waiting client should try again to acquire the lock."""
+    """Return how many seconds a waiting client should pause before it tries again to acquire a lock, given the Redis
+    servers' ``replies`` to its last attempt. ``random`` supplies jitter.
+    """
     size = len(replies)
     left_s, place = [0.0] * (size - count_answers(replies)), 0
     for reply in replies:
@@ -180,7 +185,9 @@ def check_in_s(replies: Replies, random: Callable[[], float]) -> float:
         elif is_answer(reply):
             left_s.append(0.0)
     free_in_s = sorted(left_s)[majority(size) - 1]
-    if free_in_s <= 0:  # split vote: several clients each got some servers, but none got a majority
+    if free_in_s <= 0:
+        # The vote was split: several clients were each granted the lock by some servers, but none by a majority. Retry
+        # after a short random delay.
         return random() * SPLIT_S
     return min(free_in_s + random() * SPLIT_S * (1 + place), POLL_S * (1 + place) * (0.5 + random()))
 
@@ -206,16 +213,16 @@ def leave(size: int, body: Any) -> Operation[bool]:
 
 
 class RestoredClaim(Protocol):
-    """A client's claim to a lock, which can be restored on a Redis server that has lost it. Implementations build the
-    request that grants the existing lease again.
+    """An interface for restoring a client's lock on a Redis server that has lost it. Implementations build the request
+    that grants the existing lease again.
     """
 
     def regrant(self, token: int, strict: bool) -> Any:
-        """Build the request that restores this client's lock, with its existing fencing token, on a
-        Redis server that has lost it.
+        """Build the request that grants this client's lock again on a Redis server that has lost it. The lock keeps its
+        existing fencing token, ``token``.
         """
-        # A server refuses this request if it has issued a higher fencing token meanwhile. If `strict` is true, it also
-        # refuses if it cannot rule that out because it has lost its data.
+        # A server refuses this request if it has issued a higher fencing token in the meantime. A server that has lost
+        # its data cannot know whether it has, so it refuses too if `strict` is true.
         ...
 
 
@@ -223,9 +230,9 @@ def renew(size: int, body: Any, claims: Sequence[tuple[str, RestoredClaim, int]]
     """Renew several leases on a majority of the ``size`` Redis servers, and return the
     status of each lease by its id.
     """
-    # Leases whose status is uncertain are left out of the result. `body` is the renewal request to send to each Redis
-    # server. Each item of `claims` is a tuple of a lease's id, the requests that restore the lease on a server that
-    # lost it, and its fencing token (0 if unknown).
+    # `body` is the renewal request to send to each server. `claims` has one tuple for each lease: its id, the requests
+    # that recreate it on a server that has lost it, and its fencing token (0 if unknown). A lease is left out of the
+    # result if the replies do not settle its status.
 
     def enough(replies: Replies) -> bool:
         if count_answers(replies) + count_missing(replies) < majority(size):
@@ -269,8 +276,8 @@ def _is_settled(votes: Replies) -> bool:
 
 def _common(numbers: Mapping[int, int], size: int) -> int:
     """Return the fencing token that a majority of the servers has stored for a lock, or 0 without such a majority."""
-    # A token that only a minority has stored cannot be trusted: a delayed request may have acquired the lock on those
-    # servers after other clients had it.
+    # Do not trust a token that only a minority of the servers has. It may come from a delayed lock request that reached
+    # those servers late, after other clients had already held the lock.
     counts = Counter(numbers.values())
     return next((number for number, count in counts.items() if count >= majority(size)), 0)
 
@@ -279,7 +286,7 @@ def _renewed(votes: Replies, claim: RestoredClaim, token: int) -> Operation[Clai
     """Derive the status of one lease from each Redis server's reply to its renewal (``votes``). Return None if
     the replies are inconclusive.
     """
-    # This function also has a side effect: it restores the lease on Redis servers that have lost their record of it.
+    # As a side effect, this function may restore the lease on Redis servers that have lost it.
     size, numbers = len(votes), _held(votes)
     free = [node for node, vote in enumerate(votes) if parts(vote)[:2] == [b"-", b"1"]]
     wanted = any(votes[node][2] == b"1" for node in numbers)

@@ -31,8 +31,9 @@ class NodeState(NamedTuple):
 
 
 class ReadmissionRequests(Protocol):
-    """An interface that builds the requests which let a Redis server count towards a quorum's majority again
-    after it has lost its data.
+    """An interface for building the requests that readmit a Redis server to a quorum.
+
+    A server that has lost its data does not count towards a majority until it is readmitted.
     """
 
     @property
@@ -60,14 +61,15 @@ def readmit(size: int, requests: ReadmissionRequests, known_ms: float) -> Operat
     if not forgot or len(states) < majority(size):
         return
     if len(sure) < majority(size) and size - len(forgot) >= majority(size):
-        # Too few nodes with intact data have answered, but together with the silent nodes they may still form a
-        # majority. So do not yet let any node that lost its data rejoin the quorum.
+        # Fewer than a majority of the nodes have confirmed that their data is intact, but those that have
+        # not answered could still make up that majority. Until that is known, do not let nodes that lost
+        # their data rejoin the quorum.
         return
     known = sure if len(sure) >= majority(size) else list(states.values())
     highest = max(state.highest for state in known)  # new fencing tokens will be higher than this one
     longest_ms = max(known_ms, *(state.longest_ms for state in known))
-    # `whole` says that the nodes cannot have lost any stored value. That is certain if no fencing token was ever
-    # issued, because every write of a value needs one.
+    # `whole` is True if it is certain that no stored value was lost. That is the case if no fencing token was ever
+    # issued, because a value cannot be written without one.
     whole = highest == 0
     ready = {
         node: requests.admit(state.since, highest, longest_ms, whole)

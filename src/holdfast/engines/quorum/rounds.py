@@ -49,7 +49,9 @@ def at_once(replies: Replies) -> bool:
 
 
 def answered_by(nodes: Iterable[int]) -> Callable[[Replies], bool]:
-    """Return a function that tells whether all these servers have replied."""
+    """Return a predicate that takes the replies received so far, and is true once every
+    server in ``nodes`` has replied.
+    """
     nodes = tuple(nodes)
 
     def enough(replies: Replies) -> bool:

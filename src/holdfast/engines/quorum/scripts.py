@@ -141,9 +141,9 @@ local ours = held and held[1] == id
 # Each script below runs on one of the independent Redis servers that form the quorum. The module
 # `protocol` describes the replies.
 
-# This script acquires a lock, or joins its queue. Arguments: the lock request's id, the attempt number, whether
-# to wait, the TTL in ms, the client's notification channel, its name, its payload, and the hash field that
-# holds the lock's token counter.
+# This script acquires a lock, or joins its queue. Its arguments are the lock request's id, the attempt number, whether
+# to wait, the TTL in ms, the client's notification channel, the client's name, the data that the client attaches to the
+# lock, and the Redis hash field with the counter for the lock's fencing tokens.
 TAKE = Script(
     LAYOUT_LINE,
     NODE,
@@ -257,9 +257,9 @@ return table.concat(replies, ' ')
 """,
 )
 
-# Grant a lease again, with its old fencing token, on a server that has lost it. Arguments: those of the script TAKE,
-# the token, and `strict`, which makes the server refuse if it may have forgotten a higher token (see
-# `protocol.RestoredClaim`).
+# This script restores a lease, with its original fencing token, on a server that has lost it. It takes the arguments of
+# the script TAKE, followed by the token and a flag `strict`. If the flag is set, the server refuses if it may have
+# issued a higher token before it lost its data (see `protocol.RestoredClaim`).
 REGRANT = Script(
     LAYOUT_LINE,
     NODE,
@@ -306,7 +306,8 @@ return reply
 """,
 )
 
-# This script records a lease length on the server, if it is the longest one so far. Its argument is the length in ms.
+# This script stores a lease TTL (its argument, in ms) if it is the longest that this server has seen. The longest TTL
+# determines how long a server that has lost its data must stay out of the quorum.
 ANNOUNCE = Script(
     LAYOUT_LINE,
     NODE,
@@ -342,9 +343,9 @@ return {counts and 1 or 0, string.format('%.0f', highest), longest or '0', since
 """,
 )
 
-# This script readmits a server that has lost its data, so that it counts towards a majority again. Its arguments are
-# the time when the loss was noticed, the highest fencing token that a majority has granted, the longest lease TTL in
-# ms, and whether the server has all stored values.
+# A server that has lost its data does not count towards a majority until this script readmits it. The arguments are:
+# the time when the loss was noticed, the highest fencing token granted by a majority, the longest lease TTL in ms, and
+# whether the server has a copy of every stored value.
 ADMIT = Script(
     LAYOUT_LINE,
     r"""
@@ -363,5 +364,6 @@ return 1
 """,
 )
 
-# List the names of locks, page by page. Arguments: a cursor, a pattern.
+# This script returns one page of the Redis keys of locks. Its arguments are the cursor and the MATCH
+# pattern for the SCAN command.
 SCAN = Script(LAYOUT_LINE, NODE, "return call('SCAN', ARGV[1], 'MATCH', ARGV[2], 'COUNT', 1000)")

@@ -114,8 +114,8 @@ class QuorumSubscribers:
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
         """Subscribe to notifications, such as that a lock is free, and pass them to ``deliver``."""
-        # Returns True once a majority of the nodes has confirmed the subscription, and False at later calls. `resync`
-        # is called whenever notifications may have been missed.
+        # This waits until a majority of the servers has confirmed the subscription. It returns True the first time, and
+        # False if the client was already subscribed. `resync` is called whenever notifications may have been missed.
         subscription = self._subscription
         subscription.votes.deliver, subscription.resync = deliver, resync
         with self._changed:

@@ -32,7 +32,8 @@ class AsyncClusterLink(AsyncRedisLink):
         super()._start()
         self._slots = SlotMap(self._cluster)
         self._nodes: dict[Address, AsyncRedisLink] = {}
-        # Maps a cluster node to the subscriber that receives this client's messages there.
+        # Maps the address of a cluster node to the pub/sub connection that receives this
+        # client's notifications from it.
         self._node_subscribers: dict[Address, AsyncRedisSubscriber] = {}
         # Maps a channel to the subscriber that reports when a client joins or leaves a queue.
         self._watchers: dict[bytes, AsyncRedisSubscriber] = {}
@@ -84,7 +85,9 @@ class AsyncClusterLink(AsyncRedisLink):
         return await super().listen(Deduplicator(deliver), resync, timeout_s)
 
     def _subscribe_at(self, address: Address) -> None:
-        """Subscribe to messages for this client at one more cluster node."""
+        """Subscribe to this client's lock notifications on the Redis cluster node at ``address``, in addition to
+        the existing subscriptions.
+        """
         # The cluster forwards published messages to every node, but they arrive sooner at a subscriber on
         # the node that publishes them.
         server = self._cluster.node.at(*address)

@@ -20,9 +20,9 @@ log = get_logger("holdfast.redis")
 class AsyncRedisSubscriber:
     """Receives published messages from one Redis server, in a background task."""
 
-    # `channels` maps each Redis channel to subscribe to, to the address of the lock queue whose changes are published
-    # there, or to '' for this client's own notification channel. `resync` is called after each reconnect, since
-    # messages may have been missed.
+    # The keys of `channels` are the Redis channels to subscribe to. Each value identifies the lock queue whose changes
+    # are published on that channel. The value '' marks the channel for messages addressed to this client. The callback
+    # `resync` is called after each reconnect, since messages may have been missed.
 
     def __init__(
         self,

@@ -16,10 +16,10 @@ local layout, turnstile, token, claim, opening, version, op, applied = unpack(fo
 if layout and layout ~= LAYOUT then return 'L ' .. layout end
 """
 
-# The script `OPEN` makes a client the only permitted writer of a cell (a stored value), and `PUT` writes the cell. Both
-# reply with {accepted, version, token, value, applied, foreign, turnstile}. A cell can also hold key-value entries, and
-# `applied` says which of the requested changes to them took effect. If the cell belongs to another lock, `foreign` is 1
-# and `turnstile` names that lock. A missing value is nil.
+# A cell is a stored value, with optional key-value entries, that only a lock's holder may write. The script `OPEN`
+# makes a client the cell's only permitted writer, and `PUT` writes the cell. Both reply with {accepted, version, token,
+# value, applied, foreign, turnstile}. `value` is nil if there is none. `applied` says which of the requested changes to
+# entries took effect. If the cell belongs to another lock, `foreign` is 1 and `turnstile` names that lock.
 OPEN = Script(
     LAYOUT_LINE,
     _CELL,

@@ -42,7 +42,8 @@ class ClusterLink(RedisLink):
         super()._start()
         self._slots = SlotMap(self._cluster)
         self._nodes: dict[Address, RedisLink] = {}
-        # Maps a cluster node to the subscriber that receives this client's messages there.
+        # Maps the address of a cluster node to the pub/sub connection that receives this
+        # client's notifications from it.
         self._node_subscribers: dict[Address, RedisSubscriber] = {}
         # Maps a channel to the subscriber that reports when a client joins or leaves a queue.
         self._watchers: dict[bytes, RedisSubscriber] = {}

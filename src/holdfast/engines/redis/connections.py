@@ -51,14 +51,16 @@ class RedisConnection:
             self.sock.recv(1)
         except (BlockingIOError, InterruptedError):
             return True
-        except OSError as error:  # a TLS socket raises this error if there is nothing to read
+        except OSError as error:
+            # With nothing to read, a TLS socket raises SSLWantReadError instead of BlockingIOError.
             return type(error).__name__ == "SSLWantReadError"
         return False
 
     def ask(self, payload: bytes, timeout_s: float) -> Any:
         """Send one request, and return its reply, or an `OutcomeUnknown` exception if the server does not answer."""
         if not timeout_s / 2 < self._socket_timeout_s <= timeout_s * 1.05:
-            # Changing the timeout costs a system call, so a timeout that is nearly the same stays.
+            # Setting the socket's timeout costs a system call, so do it only if the current timeout is not
+            # close enough to `timeout_s`.
             self._socket_timeout_s = timeout_s
             self.sock.settimeout(timeout_s)
         replies: list[Any] = []
@@ -96,7 +98,9 @@ class RedisConnection:
         return replies
 
     def _fail(self, error: Exception, timeout_s: float) -> OutcomeUnknown:
-        """Close the connection because of an error."""
+        """Close the connection after ``error`` has interrupted a request. Return the `OutcomeUnknown` exception
+        to report for that request.
+        """
         self.close()
         why = f"no reply within {timeout_s:.1f} s" if isinstance(error, TimeoutError) else error
         return outcome_unknown(self.where, why)
@@ -150,7 +154,9 @@ class SharedRedisConnection(asyncio.Protocol):
         return self.lost.done() or self.transport.is_closing()
 
     def is_idle(self, for_s: float) -> bool:
-        """Return whether the connection was unused for some seconds."""
+        """Return whether no request is pending on this connection, and nothing has been received for
+        more than ``for_s`` seconds.
+        """
         return not self._waiting and self._loop.time() - self.received_at > for_s
 
     # The event loop calls the following methods when something happens on the connection.
@@ -188,7 +194,7 @@ class SharedRedisConnection(asyncio.Protocol):
     # The following methods are called by the tasks that use this connection, not by the event loop.
 
     def send(self, payload: bytes, timeout_s: float = NEVER_S) -> asyncio.Future[Any]:
-        """Send one request. Return a future for the reply."""
+        """Send ``payload``, one encoded Redis command, and return a future for its reply."""
         if self.closed:
             future = self._loop.create_future()
             future.set_result(self._not_sent())

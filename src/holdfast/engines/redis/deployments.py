@@ -91,10 +91,11 @@ def deployment_of(client: Any) -> tuple[bool, RedisDeployment]:
 
 
 def split_acks(url: str) -> tuple[str, ReplicaAcks | None]:
-    """Split the options ``wait_replicas`` and ``wait_timeout_s``, which make writes wait for
-    replicas, off a Redis URL.
+    """Remove the options ``wait_replicas`` and ``wait_timeout_s`` from a Redis URL, and parse them. These options make
+    each write wait until replicas have acknowledged it.
     """
-    # Returns the new URL, and the values of both options, or None in their place if the URL has neither.
+    # Returns the URL without these options, and a `ReplicaAcks` with their values. The latter is None if
+    # the URL has neither option.
     before, mark, query = url.partition("?")
     options = parse_options(query)
     found = {name: text for name, text in options.items() if name in ("wait_replicas", "wait_timeout_s")}
@@ -129,7 +130,8 @@ class _UrlParts(NamedTuple):
 
 
 def _split(url: str, port: int, asynchronous: bool, form: str, own_options: Sequence[str] = ()) -> _UrlParts:
-    """Split a Redis URL that names several hosts into its hosts, path, connection settings and holdfast's own options.
+    """Parse a Redis URL that names several hosts. Return its hosts, its path, its connection settings, and the options
+    that are meant for holdfast rather than redis-py.
 
     ``port`` is the default port. ``asynchronous`` says whether the settings are for asyncio connections.
     """

@@ -168,8 +168,8 @@ class RedisEngine:
         packed = b"%b%b$%d\r\n%b%b\r\n%b$%d\r\n%b\r\n%b" % (
             _SEVEN, keys.packed, len(keys.tombstone) + size, keys.tombstone, id, keys.last_token, size, id, arguments
         )  # fmt: skip
-        # `packed` has 18 items: the number of Redis keys, the 7 keys, the id of the lock
-        # request, and the 9 in `arguments`.
+        # 18 is the number of command arguments in `packed`: the key count, 7 keys, the id of the lock request, and
+        # the 9 values in `arguments`.
         return ScriptCall(scripts.ENTER, 18, packed)
 
     def _first_enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Operation[ClaimStatus]:
@@ -184,9 +184,8 @@ class RedisEngine:
         self, nowait: bool, kind: str, capacity: int, announces: bool, weight: int, ttl_s: float, inbox: str,
         owner: str, payload: bytes,
     ) -> bytes:  # fmt: skip
-        """Encode the arguments of the Lua script call that joins a lock's queue.
-
-        Returns the call's total number of arguments, and the encoded bytes.
+        """Encode the arguments of the Lua script call that joins a lock's queue, and return them as
+        bytes in the Redis protocol.
         """
         return b"".join((
             _YES if nowait else _NO,

@@ -121,8 +121,8 @@ def read_connected(
     connection: RedisConnection, call: bytes, needs: Commands, timeout_s: float, measure_s: float
 ) -> NodeFacts:
     """Read the settings and the state of a connected Redis server."""
-    # `call` is an encoded command whose response time is measured, unless it is empty. `needs` has the commands that
-    # the user must be allowed to execute.
+    # `call` is an encoded Redis command that is sent to measure the response time; it is skipped if empty. `needs`
+    # lists the commands that the Redis user must have permission to run.
 
     def execute(*words: str) -> Any:
         return connection.exchange(pack(*words), 1, timeout_s)[0]
@@ -182,7 +182,11 @@ def _replicas(primary: NodeFacts) -> list[str]:
 
 
 def _read_replica(server: RedisTarget, primary: NodeFacts, host: str, needs: Commands, timeout_s: float) -> NodeFacts:
-    """Read the settings and the state of a replica, or the reason why they cannot be read."""
+    """Read the settings and the state of the Redis replica at ``host`` for `holdfast doctor`.
+
+    ``server`` has the connection options of its primary. If the replica cannot be read, the result
+    contains the reason instead.
+    """
     says, name, port = {"follows": primary.where}, *host.rpartition(":")[::2]
     try:
         if "path" in server.options:

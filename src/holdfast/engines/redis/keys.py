@@ -29,13 +29,15 @@ class RedisTurnstileKeys(NamedTuple):
 
 
 class RedisLockKeys:
-    """The Redis keys of one exclusive lock, and what this client knows about its last use."""
+    """The names of the Redis keys of one exclusive lock, together with cached details of this client's
+    last acquisition of that lock.
+    """
 
     # `lock` is the Redis key of the lock itself. `both` is the encoded key list for a Lua script call: the count 2,
-    # then `lock`, then the key that stores the last fencing token issued. The other attributes describe this client's
-    # last acquisition of the lock. `queues` says whether the client had to wait. If no other client waited behind it,
-    # `alone` is its id, and `alone_until` is the end of its lease. `last` holds the parameters of its request, and
-    # `arguments` caches their encoded form.
+    # then `lock`, then the key that stores the last fencing token issued. `queues` says whether this client's last
+    # request for the lock had to wait. When a request gets the lock and nobody else is queued, `alone` is set to its
+    # id and `alone_until` to the end of its lease. `last` holds the parameters of the last request, and `arguments`
+    # caches their encoded form.
 
     __slots__ = ("alone", "alone_until", "arguments", "both", "last", "lock", "queues")
 
@@ -52,7 +54,8 @@ class RedisLockKeys:
 class RedisKeys:
     """Builds the names of the Redis keys of one namespace."""
 
-    # `clustered` says whether the client itself chooses the node of a Redis cluster for each request.
+    # `clustered` is true if the client connects to a Redis cluster directly, and so routes each
+    # request to the right node itself.
 
     def __init__(self, namespace: str, clustered: bool) -> None:
         self.clustered = clustered
@@ -67,9 +70,11 @@ class RedisKeys:
         self.of_lock = lru_cache(maxsize=1 << 14)(self._of_lock)
 
     def separate_slots(self) -> None:
-        """Use only Redis keys of one hash slot in each script call from now on, as a cluster requires."""
+        """Switch to key names that keep all Redis keys of a Lua script call in the same hash slot,
+        as Redis Cluster requires.
+        """
         self.by_slot = self.is_settled = True
-        # The key names cached so far belong to other hash slots than the ones used from now on,
+        # The cached key names were built for a server without hash slots and are no longer valid,
         # so start with empty caches.
         self.of_turnstile = lru_cache(maxsize=1 << 14)(self._of_turnstile)
         self.of_lock = lru_cache(maxsize=1 << 14)(self._of_lock)
@@ -79,12 +84,16 @@ class RedisKeys:
         return slot_of_channel(self._name(address).encode())
 
     def last_token_in(self, slot: int) -> bytes:
-        """Return the Redis key that stores the highest fencing token of a hash slot."""
+        """Return the name of the Redis key that stores the highest fencing token issued for the locks in the Redis
+        Cluster hash slot ``slot``.
+        """
         start, tag = self.prefix.encode().split(b"{")
         return b"%b{%b}:t" % (start, tag_in(slot, tag))
 
     def enter_spans_slots(self, address: str) -> bool:
-        """Return whether a request to join the queue of a lock needs Redis keys in two hash slots."""
+        """Return whether the Redis keys of the lock at ``address`` are in a different hash slot than the namespace's
+        fencing token counter. A request to join (enter) the lock's queue normally uses both.
+        """
         return self.slot(address) != slot_of_channel(self._last_token)
 
     def _of_turnstile(self, address: str) -> RedisTurnstileKeys:
@@ -138,5 +147,5 @@ def quote(text: str) -> str:
 
 
 def unquote(text: str) -> str:
-    """Return a text from a Redis key with its original braces, which were escaped there."""
+    """Decode a name taken from a Redis key, by undoing the percent-encoding of ``{``, ``}`` and ``%``."""
     return text.replace("%7D", "}").replace("%7B", "{").replace("%25", "%")

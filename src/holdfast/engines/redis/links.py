@@ -49,7 +49,8 @@ class RedisLinkBase:
 
     lifeline = None
     inbox: str
-    # This is when the client last closed its connections because their server had stopped being the primary.
+    # The client drops its connections when their server seems to be no longer the primary. This is the
+    # time at which it last did so.
     _left_at = -math.inf
 
     def _inbox_channels(self) -> dict[bytes, str]:
@@ -96,7 +97,8 @@ class RedisLink(RedisLinkBase):
         self._pool = self._new_pool()
         self._subscriber: RedisSubscriber | None = None
         self._subscriber_lock = threading.Lock()
-        # This is true once the server is no longer the primary. The pub/sub connection must then be reopened, too.
+        # This is set when the Redis server stops being the primary, so that the pub/sub connection is moved to the new
+        # primary along with the other connections.
         self._has_left_server = False
         self._closed = False
 

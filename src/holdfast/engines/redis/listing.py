@@ -79,7 +79,9 @@ class TurnstileListing:
         return "" if after == b"0" else after.decode(), found
 
     def _with_claims(self, addresses: Sequence[str]) -> Operation[tuple[Listed, ...]]:
-        """Return which of these queues are in use, with the number of clients in each."""
+        """Return those of the lock queues at ``addresses`` that are not empty, each with its
+        number of holders and waiters.
+        """
         if not addresses:
             return ()
         return (yield from adapt_keys(self._keys, lambda: self._count_all(addresses)))

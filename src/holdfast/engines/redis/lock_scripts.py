@@ -192,9 +192,9 @@ local function forget()
 end
 """
 
-# This script acquires an exclusive lock or joins its queue. ARGV[4] is 1 if the client will not wait. It is 2 if the
-# client expects other clients in the queue, which lets the script skip HLEN. When the lock is granted, the reply ends
-# with 0 if the holder is stored in the hash field ``l``, and with -1 otherwise.
+# This script acquires an exclusive lock or joins its queue. ARGV[4] is 1 if the client does not want to wait. It is 2
+# if the client expects the lock to be contended, in which case the script skips its HLEN check of the lock's hash. If
+# the lock is granted, the end of the reply says where the holder is stored: 0 for the hash field ``l``, otherwise -1.
 ENTER_LOCK = Script(
     _CONSTANTS,
     _TIME,
@@ -328,7 +328,8 @@ return existed
 )
 
 # This script renews several exclusive locks. For each lock it takes one key and three arguments: the id of the client's
-# queue entry, the TTL, and the TTL and notification channel together, encoded as in the stored entry.
+# queue entry, the TTL, and a string that combines the TTL with the client's notification channel. That string has the
+# same format as in the stored queue entry.
 RENEW_LOCKS = Script(
     _CONSTANTS,
     _TIME,

@@ -37,7 +37,11 @@ MET_OLDER, MET_OLDER_AT_LOCK, EXPECTS_OLDER = bulk("1"), bulk("2"), bulk("3")
 
 
 def expects_older() -> bool:
-    """Return whether the user has asked for the layout of the first release. Raises `Misuse` for unknown layouts."""
+    """Return whether an environment variable tells this client to store locks in the Redis data format
+    of holdfast's first release.
+
+    Raises `Misuse` if the variable, whose name is in `LAYOUT_VARIABLE`, has any value other than 1 or empty.
+    """
     layout = os.environ.get(LAYOUT_VARIABLE, "")
     if layout not in ("", "1"):
         raise Misuse(f"{LAYOUT_VARIABLE} must be 1 or not set, not {shown(layout)}")
@@ -52,10 +56,11 @@ def with_argument(call: ScriptCall, argument: bytes) -> ScriptCall:
 
 
 def is_exclusive(turnstile: Turnstile) -> bool:
-    """Return whether a turnstile is a user's exclusive lock. Only those get the layout of `lock_scripts`.
+    """Return whether ``turnstile`` (a lock, semaphore or group) is an exclusive lock created by the application. Only
+    such locks are stored in the newer Redis format of `lock_scripts`.
 
-    The first release cannot read that layout. So holdfast's own locks keep the general one, and a process of that
-    release can always join a set of partitions or a job.
+    The first release of holdfast cannot read that format. holdfast's internal locks therefore keep the older format, so
+    that processes running that release can still join a job or a set of partitions.
     """
     return (
         turnstile.kind == "lock"
@@ -75,8 +80,8 @@ class LockCall(ScriptCall):
     requests: LockRequests
 
     def other(self) -> ScriptCall:
-        """Return the equivalent script call for a lock that is stored in the older Redis data format
-        of holdfast's first release.
+        """Return the Lua script call that performs this same lock operation on data in the older Redis format, which
+        holdfast's first release used.
         """
         raise NotImplementedError
 
@@ -162,10 +167,10 @@ class ReleaseAlone(FieldRemoval):
 
 
 class OlderCall(ScriptCall):
-    """A Lua script call on an exclusive lock that is stored in the format of holdfast's first release.
+    """A call of a Lua script on an exclusive lock, which assumes that Redis stores the lock in the format
+    of holdfast's first release.
 
-    ``then`` is the equivalent call for the new format. It is sent instead if the server replies that
-    the lock uses that format.
+    If the server replies that the lock is in the newer format, the equivalent call ``then`` is sent next.
     """
 
     __slots__ = ("then",)
@@ -184,8 +189,9 @@ class OlderCall(ScriptCall):
 class LockRequests:
     """Builds the requests to Redis that acquire, renew and release exclusive locks."""
 
-    # Exclusive locks normally have their own storage format, but one may also be stored in the general queue format
-    # that semaphores use. For such a lock, the callbacks `enter`, `leave` and `look` build the script calls.
+    # Exclusive locks have their own storage format in Redis. For compatibility with holdfast's first release, a lock
+    # may instead be stored in the format that semaphores use. The callbacks `enter`, `leave` and `look` build the
+    # script calls for that format.
 
     def __init__(
         self,
@@ -270,7 +276,7 @@ def _milliseconds(seconds: float) -> bytes:
 
 
 def _pack_raw(data: bytes) -> bytes:
-    """Encode a text in the MessagePack format, which the Lua scripts read."""
+    """Encode ``data`` as a MessagePack string, for holdfast's Lua scripts on the Redis server to decode."""
     size = len(data)
     if size < 32:
         return b"%c%b" % (0xA0 | size, data)

@@ -24,14 +24,14 @@ PROBES = 16
 
 
 def adapt_keys(keys: RedisKeys, start: Callable[[], Operation[T]]) -> Operation[T]:
-    """Run the operation that ``start`` returns, switching to cluster-style key names if Redis
-    reports a CROSSSLOT error.
+    """Create an operation by calling ``start``, and run it. If Redis reports a CROSSSLOT error, switch ``keys`` to the
+    key names used for clusters, and run the operation again.
 
-    Some servers look like a single Redis, but accept only keys of one hash slot in each script call.
+    This is needed for services that look like a single Redis server, but require all keys of a script
+    call to be in one hash slot.
     """
-    # `start` creates the operation. If the server refuses a script call because its keys span several hash slots,
-    # switch `keys` to the naming scheme for clusters and run the operation again. Raises `Unsupported` if the server
-    # serves only some of the hash slots, as a single node of a cluster does.
+    # After a CROSSSLOT error, `keys` is switched to the new names and the operation is run again. Raises `Unsupported`
+    # if the server serves only some of the hash slots, as a single node of a cluster does.
     names = keys.of_turnstile
     try:
         return (yield from start())
@@ -45,7 +45,9 @@ def adapt_keys(keys: RedisKeys, start: Callable[[], Operation[T]]) -> Operation[
 
 
 def _check_all_slots(keys: RedisKeys) -> Operation[None]:
-    """Raise `Unsupported` if the server does not accept keys of all hash slots."""
+    """Check that the Redis endpoint serves the whole cluster, by probing keys in a sample of hash slots. Raise
+    `Unsupported` if it refuses any of them.
+    """
     names = [keys.last_token_in(slot) for slot in range(0, SLOTS, SLOTS // PROBES)]
     for reply in (yield [Request("enter", pack("EXISTS", name), same) for name in names]):
         if isinstance(reply, Exception):

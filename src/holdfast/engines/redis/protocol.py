@@ -51,7 +51,8 @@ _CODE_IN_SCRIPT = re.compile(r"^ERR Error running script .*: -([A-Z]+) ")
 
 def error_code(text: str) -> str:
     """Return the word in an error message that names the kind of error, such as READONLY."""
-    # Up to Redis 6.2, the message of a failed script contains that of the command that failed.
+    # In Redis 6.2 and earlier, an error inside a Lua script is wrapped in another message, so look for
+    # the inner error code first.
     in_script = _CODE_IN_SCRIPT.match(text)
     return in_script[1] if in_script else text.partition(" ")[0]
 
@@ -107,7 +108,8 @@ class ScriptCall:
 class FieldRemoval(ScriptCall):
     """A Redis command that deletes a field of a hash."""
 
-    # The inherited attribute `rest` holds the encoded arguments of HDEL: the key and the field.
+    # This is sent as HDEL. Its two arguments, the key and the field, are stored already encoded in the attribute
+    # `rest`, which the base class defines.
 
     __slots__ = ()
 
@@ -142,8 +144,9 @@ def following(body: Any, reply: Any) -> ScriptCall | None:
 
 def to_resend(bodies: list[Any], replies: Sequence[Any]) -> list[int]:
     """Return which requests to repeat, because the server did not know their Lua scripts."""
-    # Two other kinds of request are also resent. If the server refused a script call that has a fallback, the fallback
-    # replaces it in `bodies`. A WAIT command (for replicas) is resent if the request just before it is.
+    # Two other kinds of request are repeated as well. One is a refused script call that has a fallback script; the
+    # fallback replaces it in `bodies`. The other is a WAIT command that directly follows a repeated request, since it
+    # waits for that request to be replicated.
     again: list[int] = []
     for i, reply in enumerate(replies):
         if other := following(bodies[i], reply):
@@ -155,7 +158,10 @@ def to_resend(bodies: list[Any], replies: Sequence[Any]) -> list[int]:
 
 
 def pack_with_sources(bodies: Sequence[Any]) -> bytes:
-    """Encode requests together with the sources of their Lua scripts."""
+    """Encode requests as Redis commands for a server that may not have their Lua scripts cached.
+
+    The first call of each script includes its source. Later calls refer to the script by its hash.
+    """
     known: set[int] = set()
     payload: list[bytes] = []
     for body in bodies:
@@ -186,9 +192,11 @@ class ReplyParser:
         return not (self._pieces or self._open)
 
     def read_one(self, piece: bytes) -> Any:
-        """Return the only reply in received data if it is a short text or a number, or else None."""
-        # This is a fast path for the most common replies. If it returns None, pass the same data to `feed`. It may only
-        # be used when no earlier reply is partly parsed.
+        """Parse ``piece``, data received from Redis, if it consists of exactly one integer or bulk string reply. Return
+        that value, or None for any other data.
+        """
+        # This is a fast path for the most common replies. If it returns None, the caller must pass the same bytes to
+        # the full parser, `feed`. Do not use it while `feed` is in the middle of a reply.
         if piece[-2:] != b"\r\n":
             return None
         kind = piece[:1]
@@ -198,7 +206,9 @@ class ReplyParser:
         return int(piece[1:-2]) if kind == b":" and piece.count(b"\r\n") == 1 else None
 
     def feed(self, piece: bytes) -> list[Any]:
-        """Add received data, and return the replies that are complete now."""
+        """Parse ``piece``, the next bytes received from the Redis server, and return the replies that it completes. An
+        incomplete reply is kept for the next call.
+        """
         data = piece
         if self._pieces:
             self._pieces.append(piece)
@@ -295,7 +305,9 @@ def parse_signals(message: bytes, address: str | None) -> Iterable[Signal]:
 
 
 def reply_or_error(reply: Any) -> Any:
-    """Return a reply unchanged, or an exception if it is an error reply."""
+    """Convert a Redis error reply to an exception, and return it without raising it. Return
+    any other reply unchanged.
+    """
     return exception_for(reply.text) if type(reply) is ErrorReply else reply
 
 

@@ -32,8 +32,8 @@ def check_layout(reply: Any) -> Any:
     In that case, which means that another release of holdfast wrote them, raise `Misuse`.
     """
     if type(reply) is bytes and reply[:2] == b"L ":
-        # The reply names the version of the stored data's format. Ignore any part after a dot, which only tells apart
-        # formats that one release uses side by side.
+        # The reply is "L " followed by the version of the stored data's format, such as "1" or "1.1". Report only the
+        # part before the dot: the suffix just marks the variant of that format that is used for exclusive locks.
         raise other_layout("the data stored in Redis", reply[2:].decode().partition(".")[0], LAYOUT)
     return reply
 
@@ -59,7 +59,8 @@ def parse_renewed(ids: list[str]) -> Callable[[bytes], dict[str, ClaimStatus]]:
     """Return a function that parses Redis's reply to a request that renews the leases ``ids``. The function returns the
     status of each lease by its id.
     """
-    # The parsed result omits leases that Redis stores in a different format than this renewal script handles.
+    # A lock can be stored in Redis in either of two formats, and each renewal script handles only one. The script
+    # answers "L" for a lease in the other format, and such leases are left out of the result.
 
     def parse(reply: bytes) -> dict[str, ClaimStatus]:
         fields = reply.split(b" ")

@@ -268,8 +268,11 @@ local function status(s, id, token, admitted, rank)
 end
 """
 
-# An eleventh argument says that the client has met the first release. It is 2 for an exclusive lock that has to go to
-# `lock_scripts` if it is free and the first release is gone, and 3 if the user expects that release at any time.
+# This script adds a client to a lock's queue. Its optional eleventh argument is for sharing a server with
+# holdfast's first release, which stores exclusive locks in an older format. The value 1 means that this client has
+# seen that release in use. 2 means the same for an exclusive lock, which switches to the newer format
+# (`lock_scripts`) once it is free and the first release is no longer in use. 3 means that the user expects clients
+# of the first release at any time.
 ENTER = Script(
     LAYOUT_LINE,
     _COMMON,

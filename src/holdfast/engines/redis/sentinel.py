@@ -68,7 +68,7 @@ class PrimarySearch:
         """Whether any Sentinel answered in the last search."""
 
     def operation(self, known: str = "") -> Generator[ServerQuery, Answer, Any]:
-        """Find the primary server, and return a connection to it."""
+        """Ask the Redis Sentinels which server is the primary, and return a connection to that server."""
         # `known` is the primary's last known address. This generator does no I/O itself: it yields the commands to send
         # to servers, and receives their answers.
         addresses = self._addresses
@@ -116,8 +116,8 @@ class PrimarySearch:
     def _check(
         self, where: str, witnesses: Sequence[RedisTarget], errors: list[str]
     ) -> Generator[ServerQuery, Answer, Any]:
-        """Connect to the Redis server at ``where``, and return the connection if the server
-        confirms that it is a primary.
+        """Connect to the Redis server at ``where``, which the Sentinels ``witnesses`` have named as the primary. Return
+        the connection if the server confirms that role.
 
         Otherwise append the reason to ``errors``, and return None.
         """
@@ -257,7 +257,9 @@ class AsyncSentinelLink(AsyncRedisLink):
         return await super()._exchange(bodies, timeout_s)
 
     async def _refresh(self, timeout_s: float) -> None:
-        """Replace an idle connection, because another server may have become the primary."""
+        """If the connection to the Redis primary has been idle for a while, ask the Sentinels for the primary again and
+        reconnect, since a failover may have happened meanwhile.
+        """
         # If no Sentinel can be reached to say which server is the primary, the idle connection stays in use.
         idle = self._connection
         if idle is None or idle.closed or not idle.is_idle(IDLE_S):

@@ -35,10 +35,10 @@ REMEMBERED_SIGNALS = 1024
 class RedisSubscriber:
     """Receives published messages from one Redis server, in a background thread."""
 
-    # The keys of `channels` are the Redis channels to subscribe to. Each value is the address of the lock or group
-    # whose changes are published there, or '' for this client's own channel. `resync` is called after each reconnect,
-    # since messages may have been missed. `wake` publishes a message to this client, so that the thread wakes up and
-    # subscribes to newly added channels.
+    # `channels` maps each Redis channel to subscribe to onto the lock or group that it reports on, such as
+    # "lock:invoice". The value is '' for the channel that carries messages for this client only. `resync` is called
+    # after each reconnect, because messages may have been missed. `wake` publishes a message that wakes the thread, so
+    # that it subscribes to newly added channels.
 
     def __init__(
         self,
@@ -174,9 +174,9 @@ class RedisSubscriber:
         self.connection.sock.sendall(payload)
 
     def add(self, channel: bytes, address: str, timeout_s: float) -> None:
-        """Subscribe to a Redis channel on which changes of a queue are published.
+        """Subscribe to the Redis ``channel`` that announces changes to the lock or group identified by ``address``.
 
-        Raises `Unavailable` if the server does not confirm the subscription in time.
+        Raises `Unavailable` if the server does not confirm the subscription within ``timeout_s`` seconds.
         """
         until = monotonic() + timeout_s
         with self._changed:
@@ -223,7 +223,11 @@ class Deduplicator:
 
 
 def trial_publish(prefix: bytes, channels: dict[bytes, str]) -> bytes:
-    """Encode a Redis command that publishes an empty message, to test whether this user may publish."""
+    """Encode a Redis command that publishes an empty message on the first of ``channels``, to test whether the Redis
+    user has permission to publish.
+
+    ``prefix`` is put before the command's name: ``S`` gives the sharded form, SPUBLISH.
+    """
     # A connection with subscriptions cannot publish, so test the right to publish before subscribing.
     return pack(prefix + b"PUBLISH", next(iter(channels)), "")
 

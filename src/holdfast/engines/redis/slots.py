@@ -127,8 +127,8 @@ class SlotMap:
         """Record that a hash slot has moved to another node of the Redis cluster."""
         owner = self._owners[slot] = self.parse_address(address, sender)
         if owner == sender:
-            # The node redirects to its own address, so several servers share this address. A new connection may reach
-            # another one.
+            # The node has redirected us to its own address, which means that several servers share that address. Drop
+            # the connections to it, because a new connection may reach the right server.
             self.leave(owner)
 
     def parse_address(self, address: str, sender: Address) -> Address:
@@ -140,7 +140,9 @@ class SlotMap:
         return self._cluster.remap(node) if self._cluster.remap else node
 
     def load(self, reply: Any, sender: Address) -> None:
-        """Store which node keeps which hash slots, from a reply to CLUSTER SLOTS."""
+        """Update this map of hash slots to Redis cluster nodes from a ``reply`` to CLUSTER SLOTS. ``sender`` is the
+        address of the node that replied; its host is used where the reply names none.
+        """
         owners: dict[int, Address] = {}
         nodes: dict[Address, None] = {}
         for first, last, *replicas in reply:
@@ -219,8 +221,8 @@ def route(slots: SlotMap, bodies: Sequence[Any]) -> Generator[list[NodeBatch], l
                         # resent, so resend WAIT with it.
                         pending.append(i)
                 elif i in asked and (other := following(bodies[i], reply)) is not None:
-                    # Redis refused this script call with a reply that calls for a different script (`other`).
-                    # The node's connection normally sends that replacement itself, but not after an ASK
+                    # The script refused this call, and `other` is the fallback script call to send instead.
+                    # The node's connection normally sends a fallback by itself, but not after an ASK
                     # redirection, so queue it here.
                     bodies[i], ask_at[i] = other, asked[i]
                     pending.append(i)

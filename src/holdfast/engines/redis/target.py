@@ -166,7 +166,7 @@ def _target(pool: Any, client: Any) -> RedisTarget:
     options = {name: value for name, value in pool.connection_kwargs.items() if name not in _IGNORED_OPTIONS}
     options["protocol"] = 2
     if uses_tls(pool.connection_class):
-        # Check the host's name, because redis-py before version 6 does not do so by default.
+        # Turn on TLS hostname verification, because redis-py before version 6 leaves it off by default.
         options.setdefault("ssl_check_hostname", options.get("ssl_cert_reqs", "required") not in _UNVERIFIED)
     service = getattr(pool, "service_name", None)
     host, port = options.get("host", "localhost"), options.get("port", 6379)

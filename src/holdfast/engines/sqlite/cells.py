@@ -20,7 +20,7 @@ def open_cell(db: sqlite3.Connection, name: str, fence: Fence) -> CellReply:
     """Open a cell (a stored value) for writing, and return a reply with its value. From now on, only the lease that
     ``fence`` identifies may write to it.
     """
-    # The cell is created if it is missing. Later writes under older leases are refused.
+    # A cell that does not exist yet is created.
     row = db.execute(_CELL, (name,)).fetchone()
     if row is None:
         db.execute("INSERT INTO cell VALUES (?, ?, ?, ?, ?, 1, '', '')", (name, *fence))
@@ -53,8 +53,8 @@ def put(
     """Write to a cell (a value that only a lock's holder may write), unless another client has opened or written it
     since the caller last did.
     """
-    # `fence` identifies the lease under which the caller may write, and `version` is the last version that the caller
-    # knows. `op_id` identifies the write, so that a repeated request does not write twice.
+    # `fence` identifies the lease that entitles the caller to write. `version` is the version that the caller expects
+    # the stored value to have. `op_id` is a unique id for this write, so that a repeated request is not applied twice.
     row = db.execute(_CELL, (name,)).fetchone()
     if row is None:
         return CellReply(False)
@@ -76,7 +76,11 @@ def put(
 
 
 def read(db: sqlite3.Connection, name: str, keys: Sequence[str] | None, with_value: bool) -> CellSnapshot:
-    """Read a cell (a stored value with entries)."""
+    """Read the cell ``name`` from the SQLite database, and return a snapshot of it.
+
+    A cell consists of a main value and any number of key-value entries. ``with_value`` and ``keys``
+    select which of these are read.
+    """
     # `keys` names the entries to read, and None means all of them. If `with_value` is False, the
     # cell's main value is not read.
     row = db.execute(_CELL, (name,)).fetchone()
@@ -92,14 +96,16 @@ def read(db: sqlite3.Connection, name: str, keys: Sequence[str] | None, with_val
 
 
 def drop(db: sqlite3.Connection, name: str) -> bool:
-    """Delete a cell (a stored value) with all its entries. Return whether it existed."""
+    """Delete the cell (a lock-protected value) called ``name`` from the database, together with the key-value entries
+    stored in it. Return whether the cell existed.
+    """
     db.execute("DELETE FROM entry WHERE cell = ?", (name,))
     return db.execute("DELETE FROM cell WHERE name = ?", (name,)).rowcount > 0
 
 
 def _change(db: sqlite3.Connection, name: str, change: Change) -> bool:
-    """Set, create or delete one entry of the cell (a stored value with entries) called
-    ``name``, as ``change`` specifies.
+    """Apply ``change`` to the key-value entries of the stored value (cell) called ``name``. A change sets,
+    creates or deletes one entry.
     """
     # Return False if nothing had to be changed.
     if change.value is None:

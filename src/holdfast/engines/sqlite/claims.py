@@ -42,7 +42,8 @@ class StoredTurnstile(NamedTuple):
     # `capacity` is the lock's number of permits. Clients may specify different numbers, so this is the one given by the
     # first waiting client or, if none is waiting, by the most recent holder.
     capacity: int
-    # This is 1 if watching clients are notified whenever a client joins or leaves the queue, and 0 otherwise.
+    # `announces` is 1 if clients that watch this queue are notified whenever someone joins or
+    # leaves it, and 0 otherwise.
     announces: int
     load: int  # This is how much of the lock's capacity its current holders use: the sum of their weights.
     frontier: int  # The fencing token of the last client in the queue that was granted the lock.
@@ -53,8 +54,8 @@ class StoredTurnstile(NamedTuple):
 class ClaimsTransaction:
     """A transaction on the SQLite file that changes the queues of locks."""
 
-    # After the commit, the caller has to send the notifications in `outbox` to other clients, and to watch the
-    # processes in `watches`.
+    # After the commit, the caller has to send the notifications in `outbox` to other clients. It must also monitor the
+    # processes in `watches`, which are ahead of it in a queue, to notice if they die.
 
     __slots__ = ("alive", "check_alive", "db", "inbox", "now", "outbox", "prefix", "tokens_us", "watches")
 
@@ -95,7 +96,9 @@ class ClaimsTransaction:
         return self._remove(address, stored, expired)
 
     def _remove(self, address: str, stored: StoredTurnstile, rows: Iterable[Row]) -> StoredTurnstile | None:
-        """Remove clients from the queue of a lock, and give the lock to the next ones."""
+        """Delete the entries ``rows`` from the queue of the lock at ``address``, and grant the lock to the waiting
+        clients that can now have it.
+        """
         # Returns the updated state of the queue, or None if the queue is now empty.
         db, load, frontier = self.db, stored.load, stored.frontier
         resizable, capacity = self._is_resizable(address), stored.capacity
@@ -111,8 +114,9 @@ class ClaimsTransaction:
         blocked = False
         for token, weight, claim_id, inbox, size in waiting:
             if resizable:
-                # Entries written by the first release of holdfast have no capacity of their own (`size`). For them, use
-                # the previous capacity, but at least the entry's weight, or the client would wait forever.
+                # `size` is the number of permits that this waiting client specified for the semaphore. The first
+                # release of holdfast did not store it. If it is missing, keep the current capacity, but raise it to the
+                # permits requested (`weight`) if necessary, or the client would wait forever.
                 capacity = size or max(capacity, weight)
             if load + weight > capacity:
                 blocked = True
@@ -147,10 +151,11 @@ class ClaimsTransaction:
         return address.startswith(_RESIZABLE, len(self.prefix))
 
     def _add_size(self, address: str, stored: StoredTurnstile, token: int, capacity: int) -> StoredTurnstile:
-        """Store the number of permits (``capacity``) that the waiting client with this ``token`` has
-        specified for a semaphore.
+        """Record that the waiting client with the fencing token ``token`` wants the semaphore ``address`` to have
+        ``capacity`` permits in total.
 
-        If that client is first in line, the semaphore is resized to that number. Return the semaphore's updated record.
+        If that client is first in line, resize the semaphore now. Return ``stored``, the semaphore's database
+        row, with any such change.
         """
         self.db.execute("INSERT INTO size VALUES (?, ?, ?)", (address, token, capacity))
         if capacity == stored.capacity or self._first_waiting(address, stored) != token:
@@ -204,7 +209,9 @@ class ClaimsTransaction:
         return known
 
     def _other_processes(self, address: str, before: int | None) -> set[str]:
-        """Return the ids of the other processes that hold or wait for the lock at ``address``."""
+        """Return the ids of other processes that hold or wait for the lock named ``address``. Only a limited number of
+        entries at the front of the lock's queue are examined.
+        """
         # If `before` is given, return only processes that are ahead in the queue, with a fencing
         # token lower than `before`.
         rows = self.db.execute(
@@ -230,7 +237,8 @@ class ClaimsTransaction:
         """Notify the holders of the lock at ``address`` that another client is waiting for it. Return the lock's
         database row, ``stored``, updated to record that.
         """
-        # Each holder is notified only once.
+        # `stored.wanted` is the token of the last holder that was notified, and `stored.frontier` that of the newest
+        # holder. Comparing them ensures that no holder is notified twice.
         if stored.wanted >= stored.frontier:
             return stored
         for claim_id, inbox in self.db.execute(

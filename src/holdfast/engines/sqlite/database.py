@@ -48,9 +48,10 @@ class FileBusy(Unavailable):
 
 
 class SqliteFile:
-    """Runs transactions on a SQLite file, for all threads of a process. The first transaction opens the file.
+    """A SQLite database file on which all threads of a process run their transactions. The first transaction opens it.
 
-    A missing file is created, unless ``creates`` is false. Then it is read as an empty one until it exists.
+    If the file does not exist, it is created. With ``creates=False``, it is instead treated as an
+    empty database until it exists.
     """
 
     def __init__(self, path: Path, creates: bool = True) -> None:
@@ -60,8 +61,8 @@ class SqliteFile:
         self.file = NO_FILE
         self._check_at = 0.0
         self._closed = False
-        # An RLock knows which thread owns it. A separate variable for the owner could be left out of
-        # date by a KeyboardInterrupt.
+        # An RLock is used because it records which thread owns it. If the owner were kept in a separate variable, a
+        # KeyboardInterrupt could leave that variable out of date.
         self._lock = threading.RLock()
         self._commits = 0
         self._checkpointing = threading.Lock()
@@ -128,11 +129,13 @@ class SqliteFile:
                 return self._transact(work)
             finally:
                 self._unlock()
-        finally:  # a KeyboardInterrupt may have stopped the line above before it released the lock
+        finally:  # Unlock a second time, in case a KeyboardInterrupt cut the first `_unlock` short.
             self._unlock()
 
     def _run_nested(self, work: Callable[[sqlite3.Connection], T]) -> T:
-        """Run a transaction in a signal handler or finalizer that has interrupted another transaction."""
+        """Run ``work`` in a transaction, when called from a signal handler or finalizer that has interrupted another
+        transaction in the same thread. The interrupted transaction is rolled back first.
+        """
         try:
             self._set_aside_interrupted()
             return self._transact(work)
@@ -140,13 +143,12 @@ class SqliteFile:
             self._roll_back_unfinished()
 
     def _set_aside_interrupted(self) -> None:
-        """Roll back the transaction that a signal handler has interrupted in this thread, so that
-        the handler can run its own.
+        """Roll back this thread's open SQLite transaction, if a signal handler has interrupted one.
 
-        The SQLite file allows only one such transaction at a time.
+        This lets the handler run a transaction of its own, since the file allows only one write transaction at a time.
         """
-        # The interrupted transaction is retried on another connection after the signal handler that
-        # interrupted it has returned.
+        # The rolled-back transaction is not lost: once the signal handler has returned, it is
+        # retried on another connection.
         connection = self._connection
         if connection is not None and connection.in_transaction:
             try:
@@ -197,7 +199,9 @@ class SqliteFile:
         )
 
     def _checkpoint(self) -> None:
-        """Copy SQLite's write-ahead log to the main file. This runs in a thread, since it waits for the disk."""
+        """Copy SQLite's write-ahead log into the main database file. This runs in a background thread,
+        because it blocks on disk writes.
+        """
         if self._checkpointing.acquire(blocking=False):
             try:
                 existing = self.path.as_uri() + "?mode=rw"
@@ -224,7 +228,8 @@ class SqliteFile:
         finally:
             self._check_at = monotonic() + FILE_CHECK_S
             if former is not None:
-                # Close the old file only now: if it were closed before, the new file could get the same inode number.
+                # The replaced database file is closed only after the new one was opened. Otherwise the new file could
+                # get the same inode number, and could not be told from the old one.
                 former.close()
 
     def _open(self) -> sqlite3.Connection:
@@ -279,8 +284,8 @@ class SqliteFile:
         self._check_at = 0.0
         if self._lock.acquire(timeout=timeout_s):
             try:
-                # This may be running in a signal handler that interrupted a transaction, which
-                # must then be set aside first.
+                # If this method was called from a signal handler that interrupted a transaction, roll that
+                # transaction back before closing.
                 self._set_aside_interrupted()
                 self._drop_connection()
             finally:
@@ -305,7 +310,9 @@ class SqliteFile:
         self._lock.release()
 
     def after_fork_in_child(self, was_closed: bool) -> None:
-        """Make this object unusable in a forked child process."""
+        """Mark this SQLite connection as closed in a forked child process, which must not
+        use its parent's connection.
+        """
         # `was_closed` says whether the SQLite connection was closed before the fork. If it was still open, the child
         # process must never open this SQLite file again.
         self._lock = threading.RLock()
@@ -335,8 +342,8 @@ _unusable: set[str] = set()
 
 def _before_fork() -> None:
     _fork.closed = []
-    # To avoid deadlocks, all threads lock the files in the order of their creation. `valuerefs` returns a copy, which
-    # other threads cannot change.
+    # Each open SQLite file has a mutex. To avoid deadlocks, acquire these in the order in which the file objects were
+    # created. `valuerefs` returns a copy of the list, so other threads cannot change it during the loop.
     for reference in _files.valuerefs():
         file = reference()
         if file is not None and file.close_for_fork():

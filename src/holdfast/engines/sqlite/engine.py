@@ -75,8 +75,8 @@ def default_scope() -> str:
     """Describe which processes use the same default SQLite file as this one, and so share its locks. The
     result is usually ``"machine"``.
     """
-    # Normally all processes on this machine share the file. The exception is a process in which HOME or XDG_STATE_HOME
-    # points to an unusual folder.
+    # The file's default location depends on HOME and XDG_STATE_HOME. If this process has set one of them to a
+    # non-standard folder, it shares the file only with processes that have the same setting.
     try:
         import pwd
 

@@ -74,7 +74,7 @@ CREATE TABLE entry (             -- the cell's value is the entry with an empty 
 """
 
 # The `size` table stores the semaphore capacity that each waiting client has specified. It is a separate table so that
-# the first release of holdfast can still use the same database file.
+# the database file stays compatible with holdfast's first release, which does not store this value.
 SIZES = """
 CREATE TABLE IF NOT EXISTS size (
     turnstile TEXT NOT NULL, token INTEGER NOT NULL, capacity INTEGER NOT NULL,

@@ -94,7 +94,7 @@ class SqliteKeyValues:
     # The following methods must be called inside a transaction.
 
     def get(self, space: str, key: bytes) -> bytes | None:
-        """Return the value of a key, or None if the key is missing or expired."""
+        """Return the value of ``key`` in the namespace ``space``, or None if the key is missing or has expired."""
         found = self._run("SELECT value, until_ms FROM kept WHERE space = ? AND key = ?", space, key).fetchone()
         if found is None or (found[1] and found[1] <= self.now_ms()):
             return None

@@ -131,7 +131,9 @@ class AsyncSqliteLink:
         self._threads.shutdown(wait=False)
 
     def abandon(self) -> None:
-        """Do nothing, because all files and sockets were closed before the fork."""
+        """Do nothing. This hook lets a forked child process drop inherited connections, but SQLite's files and sockets
+        were already closed before the fork.
+        """
 
     async def _in_thread(self, function: Callable[..., T], *args: Any) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, function, *args)

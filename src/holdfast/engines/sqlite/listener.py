@@ -50,8 +50,8 @@ class SignalListener:
         self._binding = threading.Lock()
         self._paused = False  # This is true while the periodic check that other processes are still alive is paused.
         self._in_a_row = 0
-        # This identifies the thread that reads the notification socket while it waits for a lock, or is None. No mutex
-        # is needed, because only that thread changes it.
+        # A thread that is waiting for a lock may read the notification socket itself. This identifies that thread, or
+        # is None if there is none. No mutex is needed, because only that thread changes it.
         self._reader: object = None
         self._reader_thread = 0
         self._reader_is_awake = False
@@ -67,7 +67,9 @@ class SignalListener:
         return self._socket is not None
 
     def bind(self, signal_socket: SignalSocket, deliver: Deliver, resync: Callable[[], None]) -> socket.socket | None:
-        """Create and return the socket that receives notifications about locks. Return None if there is one already."""
+        """Open the Unix socket on which this client receives lock notifications from other processes, and return it.
+        Return None if it is already open.
+        """
         # `deliver` is called with each notification, and `resync` whenever some may have been missed.
         if self._socket is not None:
             return None
@@ -90,7 +92,7 @@ class SignalListener:
         self._start(signal_socket.bind())
         if old is not None:
             with contextlib.suppress(OSError):
-                # The thread that reads the old socket wakes, and closes it.
+                # Shutting down the old socket wakes the thread that is blocked reading it. That thread then closes it.
                 old.shutdown(socket.SHUT_RD)
         if self._resync is not None:
             self._resync()
@@ -104,12 +106,16 @@ class SignalListener:
             deliver(signal)
 
     def resume(self) -> None:
-        """Resume the regular checks whether other processes are alive."""
+        """Wake the listener's thread if it is paused, so that it resumes its periodic checks of whether
+        other processes are alive.
+        """
         if self._paused:
             self._wake()
 
     def receive(self, receiver: socket.socket) -> bool:
-        """Receive notifications about locks from other processes. Return False if there are none."""
+        """Read one datagram of lock notifications from the socket ``receiver``, and pass them to this client's
+        callback. Return False if there was nothing to read.
+        """
         assert self._socket is not None
         try:
             data = receiver.recv(DATAGRAM_BYTES)
@@ -159,8 +165,8 @@ class SignalListener:
         if self._reader is reader:
             self._reader = None
             if self._paused or self.watcher.needed:
-                # This thread stops reading the socket, but others may still wait for notifications. Wake the listener's
-                # background thread to read for them.
+                # Other threads may still be waiting for notifications. Wake the background thread, so that it
+                # takes over reading the socket.
                 self._wakeups.put(None)
 
     def wait(self, timeout_s: float) -> None:
@@ -184,7 +190,7 @@ class SignalListener:
             self._reader_is_awake = False
 
     def interrupt(self) -> None:
-        """Wake the thread that waits for notifications."""
+        """Wake the thread that is blocked reading the socket on which notifications about locks arrive."""
         assert self._socket is not None
         if not self._reader_is_awake:
             # If the thread is already awake, it is about to check for new notifications anyway.
@@ -193,7 +199,9 @@ class SignalListener:
     # The following methods receive notifications in a dedicated background thread.
 
     def run_in_thread(self, receiver: socket.socket) -> None:
-        """Start a thread that receives notifications whenever no waiting thread does so itself."""
+        """Start a background thread that reads lock notifications from the socket ``receiver``. It leaves the reading
+        to an application thread whenever one reads the socket itself while waiting for a lock.
+        """
         self._wake, self._start = self._wake_thread, self.run_in_thread
         threading.Thread(target=self._run, args=(receiver,), name="holdfast-signals", daemon=True).start()
 
@@ -206,13 +214,14 @@ class SignalListener:
         idle = 0
         next_tick = 0.0
         with receiver:
-            # No other thread may close the socket, because this thread may be waiting for it.
+            # Only this thread closes the socket. It would be unsafe for another thread to close it while
+            # this one is blocked on it.
             while not self._is_closed() and self._is_current(receiver):
                 idle = 0 if self.watcher.needed else idle + 1
                 self._paused = idle > IDLE_TICKS
                 if self._paused and (self.watcher.needed or self._is_closed()):
-                    # Another thread began to wait for a lock, or closed this listener, just before `_paused` was set,
-                    # and so did not wake this thread. Check again instead of sleeping without a timeout.
+                    # Just before `_paused` was set, another thread began to wait for a lock or closed this listener.
+                    # That thread saw no need to wake this one, so do not go to sleep.
                     continue
                 pause_s = None if self._paused else TICK_S
                 try:
@@ -270,11 +279,13 @@ class SignalListener:
             self._tick_repeatedly()
 
     def _tick_repeatedly(self) -> None:
-        """Check regularly whether the processes for which this client waits are alive."""
+        """Check whether the processes that hold the locks this client is waiting for are still alive, and schedule the
+        next such check on the event loop if one is needed.
+        """
         self._tick()
         self._paused = True
-        # `_paused` is set before `needed` is read, to avoid a lost wake-up: a client that starts waiting for a lock
-        # after this check sees `_paused`, and restarts the checks through `resume`.
+        # Set `_paused` before reading `watcher.needed`, to avoid a lost wake-up. A caller that starts to wait for a
+        # lock just after the test below then finds `_paused` set, and calls `resume` to restart this timer.
         if self.watcher.needed and not self._is_closed():
             self._paused = False
             asyncio.get_running_loop().call_later(TICK_S, self._tick_repeatedly)

@@ -66,8 +66,8 @@ class SqliteProcess:
         self._tokens_us = tokens_us
         self._folder = live_folder(path)
         self._database = SqliteFile(path, creates)
-        # Take this lock only in functions that are run through `in_own_thread`, where no signal
-        # handler can interrupt them.
+        # Acquire this mutex only in functions that are run through `in_own_thread`. Signal handlers run in the main
+        # thread, so they cannot interrupt such a function while it holds the mutex.
         self._opening = threading.Lock()
         self._liveness_lock: LivenessLock | None = None
         self._socket: SignalSocket | None = None
@@ -185,7 +185,9 @@ class SqliteProcess:
             return True
 
     def _unwatch_for(self, inbox: str, addresses: Iterable[str]) -> None:
-        """Stop sending notifications to a client that has ended."""
+        """Cancel the subscriptions of the client ``inbox`` to the lock queues at ``addresses``,
+        because that client has ended.
+        """
         # This cleanup is skipped if the SQLite file is busy.
 
         def work(db: sqlite3.Connection) -> None:
@@ -245,8 +247,8 @@ class SqliteProcess:
             return signal_socket
 
     def _move_to_new_file(self, signal_socket: SignalSocket) -> None:
-        """Recreate this client's lock file (which shows that it is alive) and notification socket, if the SQLite
-        database file was replaced.
+        """If the SQLite database file was replaced, recreate this client's companion files where they are missing.
+        These are its notification socket, and the lock file that shows other processes that it is alive.
         """
         with self._opening:
             if self._file == self._database.file:

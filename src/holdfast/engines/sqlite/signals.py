@@ -29,9 +29,9 @@ Any program can send to a UDP port. So the receiver writes a random key to a fil
 datagrams that do not start with this key.
 """
 
-PATH_BYTES = 100  # every system allows paths of sockets up to this length
+PATH_BYTES = 100  # a Unix socket path of this length is allowed on every operating system
 PER_DATAGRAM = 64
-# A character that no name can contain, because it is not valid in UTF-8.
+# This character separates the fields in a datagram. No field can contain it, because it is not valid in UTF-8.
 SEPARATOR = "\udcff"
 FULL = 8
 """After so many datagrams in a row, the receiver's queue may have been full, and notifications lost (Linux queues 10 or
@@ -105,7 +105,7 @@ class SignalSocket:
 
     @property
     def exists(self) -> bool:
-        """Whether the socket for receiving notifications still exists in the folder."""
+        """Whether the file of the Unix socket on which this process receives notifications still exists."""
         return (self._folder / (self._inbox + SUFFIX)).exists()
 
     def send(self, inbox: str, signals: Sequence[Signal]) -> bool:
@@ -146,7 +146,9 @@ class SignalSocket:
             raise
         while len(self._peers) >= PEERS:
             self._disconnect(next(iter(self._peers), ""))
-        self._disconnect(inbox)  # another thread may have connected to the same process at the same time
+        # Close any connection that another thread has opened to the same process meanwhile, since
+        # `peer` is about to replace it.
+        self._disconnect(inbox)
         self._peers[inbox] = peer
         if self._closed:
             self._disconnect(inbox)
@@ -194,7 +196,11 @@ def remove(folder: Path, inbox: str) -> None:
 
 
 def _short_path(folder: Path, extra: int) -> Path:
-    """Return a folder whose path is short enough for the address of a socket."""
+    """Return a path to ``folder`` that leaves room for ``extra`` more bytes within the length
+    limit of a Unix socket address.
+
+    This is ``folder`` itself if it is short enough, and otherwise a symlink to it in a temporary directory.
+    """
     # `extra` is the length of the socket's file name, which the caller appends to the returned folder.
     if len(os.fsencode(folder)) + extra <= PATH_BYTES:
         return folder

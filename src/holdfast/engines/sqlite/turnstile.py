@@ -182,14 +182,13 @@ class TurnstileTransaction(ClaimsTransaction):
             (self.now + claim.ttl_s, claim.inbox, address, token),
         )
         if claim.inbox == self.inbox:
-            # This client has taken over the queue entry. Treat the entry's previous process as alive, so that the entry
-            # is not removed if that process has died.
+            # The queue entry now belongs to this client, but may have been taken over from another process (`inbox`).
+            # Treat that process as alive, so that the entry is not cleaned up if it has died.
             self.alive[inbox] = True
         if token > stored.frontier:
             stored = self._remove_dead(address, stored, self._other_processes(address, token)) or stored
             if self._is_resizable(address):
-                # A process that runs the first release of holdfast may have left a client waiting although the
-                # semaphore has free permits for it. Calling `_remove` with no rows removes nothing, but grants
-                # such clients their permits.
+                # A process that runs the first release of holdfast may have left clients waiting although the semaphore
+                # has free permits. `_remove` grants free permits to waiting clients, so call it with nothing to remove.
                 stored = self._remove(address, stored, ()) or stored
         return self._status(address, stored, token, claim.id)

@@ -17,7 +17,7 @@ more processes, they take turns."""
 
 
 class ProcessWatcher:
-    """Notices when a process dies that holds a lock for which this client waits."""
+    """A monitor that detects the death of processes that are ahead of this client in a lock's queue."""
 
     # Any thread may call `expect` and `forget`. Only one thread may call `tick`.
 
@@ -27,10 +27,10 @@ class ProcessWatcher:
         # No mutex is needed here: other methods only append to the thread-safe deque `_changes`, and `tick` alone uses
         # the attributes that follow it.
         self._changes: deque[tuple[str, Signal, Iterable[str] | None]] = deque()
-        # Maps the address of a lock's queue to this client's requests that wait in it, oldest first. Each request is
-        # represented by the notification that wakes it.
+        # Maps the address of each lock to this client's requests that are waiting for it, oldest first. The inner dict
+        # is an ordered set, which holds for each request the `Signal` (notification) that would wake it.
         self._waiting: dict[str, dict[Signal, None]] = {}
-        # Maps the id of another process to the locks in whose queues it is ahead of this client.
+        # For each other process, by its id, this holds the locks for which this client is queued behind that process.
         self._ahead: dict[str, dict[str, None]] = {}
         self._turns: deque[str] = deque()
 
@@ -45,7 +45,8 @@ class ProcessWatcher:
         """Start to monitor the processes ahead of this client in the queue of the lock ``address``, to
         notice if one of them dies.
         """
-        # `waiter` is the notification to deliver to this client if one of those processes (`inboxes`) dies.
+        # `inboxes` are the ids of those processes. If one of them dies, this client is woken with
+        # the notification `waiter`.
         self._expected[waiter] = address
         self._changes.append((address, waiter, inboxes))
 
@@ -53,8 +54,8 @@ class ProcessWatcher:
         """Stop watching for the death of the processes ahead of a client in a lock's queue, because
         the client no longer waits.
         """
-        # A waiting lock request is identified by `waiter`, the notification that it is sent if
-        # a process ahead of it dies.
+        # `waiter` is the `Signal` that was passed to `expect` when the wait began. Here it only
+        # identifies the lock request.
         address = self._expected.pop(waiter, None)
         if address is not None:
             self._changes.append((address, waiter, None))
@@ -106,16 +107,16 @@ class ProcessWatcher:
         return batch
 
     def _signals_for(self, address: str) -> Iterable[Signal]:
-        """Yield the notifications to deliver after a process in the lock queue at ``address`` has died.
+        """Yield the notifications to deliver after a process that held or waited for the lock ``address`` has died.
 
-        Everyone who watches the queue gets one, but only one of the waiting lock requests does.
+        Every observer of the lock's queue is notified. Of the requests that wait for the lock, only one is woken.
         """
         nudged = False
         for waiter in self._waiting.get(address, {}):
             if waiter.kind == model.CHANGED:
                 yield waiter
             elif not nudged:
-                # Waking one waiting client is enough, because it removes the dead process from the lock's queue
-                # on behalf of all the others.
+                # Wake only one of the waiting lock requests. It will remove the dead process from the lock's queue,
+                # which unblocks the others too.
                 nudged = True
                 yield waiter

@@ -44,10 +44,13 @@ CHANGE_BYTES = 150
 
 
 class CellHeader(NamedTuple):
-    """The stored state of a cell (a value in ZooKeeper): who may write it, its version, and the last write."""
+    """The metadata that ZooKeeper stores for a cell (a value that only a lock's holder may write): the permitted
+    writer, the value's version, and the id and result of the last write.
+    """
 
-    # `applied` has a digit for each change in the last write: 1 if it had an effect, and 0 if not. `node_version` is
-    # the version number that ZooKeeper gives the node.
+    # A write can change several of the cell's key-value entries. `applied` has one digit for each such change in
+    # the last write: 1 if it took effect, and 0 if not. `node_version` is ZooKeeper's own version number for the
+    # znode that stores this state.
 
     fence: Fence
     version: int
@@ -62,8 +65,8 @@ class CellHeader(NamedTuple):
 
     @property
     def reply(self) -> CellReply:
-        """The reply to the most recent write of this cell (a stored value). It is rebuilt from this header, so that a
-        retry of that write gets the same reply.
+        """The reply to the most recent write of a stored value, reconstructed from the metadata in this object. It is
+        returned again if the client retries that write.
         """
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)

@@ -59,7 +59,9 @@ class _ImmediateQueue:
 
 
 class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
-    """Runs a KazooClient's thread, opens its sockets and calls its callbacks."""
+    """A kazoo handler: the object that a KazooClient uses to start its connection thread, open
+    sockets and run callbacks.
+    """
 
     # Unlike kazoo's own handlers, which use several threads, this handler uses a single thread. `last_error` says why
     # the last connection attempt failed.

@@ -49,7 +49,7 @@ class BufferedSocket:
         self.send, self.close = sock.send, sock.close
 
     def pending(self) -> int:
-        """Return the number of bytes in the buffer."""
+        """Return the number of received bytes that are buffered and have not been read yet."""
         return len(self._data) - self._at
 
     def recv(self, count: int) -> bytes:
@@ -78,16 +78,16 @@ class BufferedSocket:
 
 
 class _SocketWrite:
-    """A write of requests to a socket."""
+    """The progress of one socket write that sends a batch of requests to ZooKeeper."""
 
     # This object tracks the progress of the write, so that a signal handler which interrupts the write can finish it.
 
     __slots__ = ("data", "entries", "sending", "sent", "xid")
 
     def __init__(self, entries: Sequence[Any], data: bytes, send: Callable[[bytes], int], xid: int) -> None:
-        # A signal handler may interrupt this write and finish it. Each step is therefore a one-shot iterator, which the
-        # interrupted code cannot repeat once the handler has exhausted it. `entries` are kazoo's records of the pending
-        # requests, by which it matches replies to requests.
+        # A signal handler may interrupt this socket write and complete it. No step may then run a second time when the
+        # interrupted code resumes, so each step is an iterator that can be consumed only once. `entries` are the
+        # records that kazoo needs to match replies to these requests.
         self.entries = iter(entries)
         self.data = data
         self.sending = map(send, (data,))
@@ -132,8 +132,9 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
             self._finish_write()
             self._was_interrupted = True
             while lock._is_owned():
-                # A signal handler has interrupted a write, and is about to wait for a reply. Release the lock, because
-                # the connection's thread needs it to receive that reply.
+                # This call comes from a signal handler that interrupted a write in this thread, so the write lock
+                # is still held. Release it, or the connection's I/O thread could not receive the reply that the
+                # handler is about to wait for.
                 lock.release()
         while not self._post(requests):
             pass
@@ -155,21 +156,23 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
                 self._wake(1)
             return True
         finally:
-            with contextlib.suppress(RuntimeError):  # a signal handler may have released the lock
+            # A signal handler that interrupted this method may already have released the lock.
+            with contextlib.suppress(RuntimeError):
                 lock.release()
 
     def _wake(self, count: int) -> None:
         """Wake kazoo's I/O thread for this connection, and tell it that ``count`` requests are waiting to be sent."""
         # If the wake-up socket's buffer is full, the thread has unread bytes and will wake up anyway.
         with contextlib.suppress(BlockingIOError):
-            self._write_sock.send(b"\0" * count)  # the thread reads one byte for each request
+            self._write_sock.send(b"\0" * count)  # kazoo's I/O thread consumes one byte for each queued request
 
     def _write_requests(self, requests: Sequence[tuple[Any, ReplySlot]]) -> bool:
         self._was_interrupted = False
         write = self._new_write(requests)
         if self._was_interrupted:
             return False
-        # Python cannot run a signal handler between the check above and this assignment, so no interrupt is missed.
+        # A signal handler that sends its own requests must either be noticed by the check above or see `_write_begun`.
+        # That is guaranteed, because Python runs no handler between these two statements.
         self._write_begun = write
         self._finish_write()
         return True
@@ -190,7 +193,8 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         if write is None:
             return
         self.client._pending.extend(write.entries)
-        with contextlib.suppress(OSError):  # if the socket is broken, the next read reports that
+        # Errors can be ignored here: if the socket is broken, the next read reports it.
+        with contextlib.suppress(OSError):
             write.sent.extend(write.sending)
         unsent = write.data[sum(write.sent) :]
         if self._write_begun is write:  # false if a signal handler has interrupted and completed this write

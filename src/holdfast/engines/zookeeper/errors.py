@@ -22,7 +22,9 @@ def checked(reply: Any, target: ZooKeeperTarget, wrote: bool) -> Any:
 
 
 def refused(error: Exception, target: ZooKeeperTarget, wrote: bool) -> HoldfastError:
-    """Return the exception for an error that kazoo has reported."""
+    """Convert ``error``, an exception from the ZooKeeper client library kazoo, to the matching
+    holdfast exception, and return it.
+    """
     # `wrote` says whether the request may have changed something.
     if isinstance(error, HoldfastError):
         return error

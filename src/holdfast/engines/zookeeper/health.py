@@ -39,7 +39,8 @@ MNTR = (
 class _ObserverSession(ZooKeeperSession):
     """A ZooKeeper session with which ``holdfast doctor`` inspects the servers. It is not used for locks."""
 
-    # It accepts any session timeout and creates no nodes.
+    # Unlike a normal session, this one accepts whatever session timeout the server grants, and
+    # creates no ZooKeeper nodes.
 
     granted_s = 0.0
 
@@ -98,7 +99,7 @@ def _chroot_exists(link: Any) -> Operation[bool]:
 
 
 def _check_access(link: Any) -> Operation[None]:
-    """Raise `Misuse` if this user is not allowed to read holdfast's nodes."""
+    """Raise `Misuse` if the ZooKeeper user that ``link`` is connected as may not read holdfast's data."""
     (reply,) = yield [GetData(f"{link.state.space}/t", None)]
     if not isinstance(reply, NoNodeError):
         link.state.checked(reply, wrote=False)

@@ -33,13 +33,13 @@ T = TypeVar("T")
 
 
 class ClaimOperation(NamedTuple):
-    """A ZooKeeper operation on entries in a lock's queue, with the data needed to run it in the
-    ZooKeeper session that owns them.
+    """An operation on a lock's queue in ZooKeeper, together with the fields that select which of the client's
+    ZooKeeper sessions must run it.
     """
 
-    # `start` returns a generator that yields the requests to send. The other fields select the ZooKeeper session to
-    # send them on, since the client keeps one session per lease length. If `ttl_s` is not 0, the session of that length
-    # is used. Otherwise it is the session that owns the entry `claim_id` in the lock queue `turnstile`.
+    # `start` returns a generator that yields the requests to send. The client keeps a separate ZooKeeper session for
+    # each lease TTL, and the other fields select one of these sessions. A non-zero `ttl_s` selects the session for that
+    # TTL. Otherwise the session that created the entry `claim_id` in the lock queue `turnstile` is used.
 
     start: Callable[[Any], Operation[Any]]
     turnstile: Turnstile
@@ -85,8 +85,8 @@ class ZooKeeperLinkBase:
         self.cells = CellOperations(self.state)
         self._namespace = namespace
         self._ttl_s = target.ttl_s
-        # All leases of a ZooKeeper session expire together, so each other lease length (`ttl_s`) needs a session of its
-        # own. This maps those lengths to their connections.
+        # All leases of a ZooKeeper session expire together, so each TTL needs its own session. This maps each TTL other
+        # than the default to the connection that has its session.
         self._others: dict[int, Self] = {}
         self._closed = False
 
@@ -95,7 +95,10 @@ class ZooKeeperLinkBase:
         return self.state.inbox
 
     def _link_for(self, request: Request[Any]) -> Self:
-        """Return the connections to ZooKeeper to use for a request."""
+        """Return the link (connection to ZooKeeper) on which to send ``request``.
+
+        A ZooKeeper session has a single timeout, so the client keeps a separate link for each lock TTL that it uses.
+        """
         claims = request.body
         if not isinstance(claims, ClaimOperation) or claims.ttl_s == self._ttl_s:
             return self
@@ -119,7 +122,8 @@ class ZooKeeperLinkBase:
             link = self._others.get(length_s)
             if link is None:
                 if self._closed:
-                    # This object is closed, so it will reject the caller's request; no new ZooKeeper session is opened.
+                    # The client has been closed, so do not open a new ZooKeeper session. Return this closed connection,
+                    # which will reject the caller's request.
                     return self
                 new = type(self)(self.session.target.with_ttl(length_s), self._namespace)
                 # Use `setdefault`, because a signal handler may have created a connection for
@@ -146,7 +150,9 @@ class ZooKeeperLinkBase:
             thread.join()
 
     def _listen(self, deliver: Deliver, resync: Callable[[], None]) -> bool:
-        """Start to call ``deliver`` for each notification about a lock."""
+        """Register ``deliver`` to be called with each notification about a lock, and ``resync`` to be called when
+        notifications may have been missed. Return True if no callbacks were registered before.
+        """
         if self.session.closed:
             raise Misuse("this client is closed")
         new = self.state.deliver is None

@@ -53,7 +53,9 @@ def _view(claim: QueuedClaim, admitted: bool, content: Any, now: float) -> Claim
 
 
 def list_turnstiles(state: SessionState, prefix: str) -> Operation[Sequence[Turnstile]]:
-    """Return all queues in use whose address starts with ``prefix``, sorted by address."""
+    """List the locks, elections and groups that are in use on ZooKeeper, sorted by address. Only those whose address,
+    such as ``lock:invoice``, starts with ``prefix`` are returned.
+    """
     all_addresses = yield from _read_addresses(state)
     addresses = [address for address in all_addresses if address.startswith(prefix)]
     found: list[Turnstile] = []
@@ -64,9 +66,12 @@ def list_turnstiles(state: SessionState, prefix: str) -> Operation[Sequence[Turn
 
 
 def list_page(state: SessionState, prefix: str, start: str) -> Operation[Page]:
-    """Return one page of the queues whose address or name starts with ``prefix``."""
-    # `start` is '' for the first page, and the `next` attribute of the previous page for each other page.
-    addresses = state.addresses  # a concurrent listing may replace `state.addresses`
+    """Return one page of a listing of the locks, elections and groups on ZooKeeper. Only those whose name, or whose
+    full address such as ``lock:invoice``, starts with ``prefix`` are included.
+    """
+    # `start` is the pagination cursor. Pass '' for the first page, and after that the previous page's `next` attribute.
+    # Use a local variable, because a concurrent call of this function may replace the cached list `state.addresses`.
+    addresses = state.addresses
     if not start or not addresses:
         addresses = yield from _read_addresses(state)
     page, next_start = names_after(addresses, start, PAGE)

@@ -62,7 +62,7 @@ def tombstone_name(claim_id: str, existed: bool) -> str:
 
 def wanted_name(last: QueuedClaim) -> str:
     """Return the name of a ZooKeeper node which tells the holders of a lock that another client wants it."""
-    # `last` is the last holder in the queue.
+    # The name contains the sequence number of `last`, the last queue entry among those that hold the lock.
     return f"{_WANTED}{last.sequence}"
 
 
@@ -101,8 +101,8 @@ class ClaimQueue:
         self.orphans: list[str] = []
         ids: set[str] = set()
         for _, name, fields in found:
-            # An entry whose id is already in the queue, or was already released, is a duplicate
-            # created by a delayed request.
+            # A delayed request can recreate a queue entry that already exists or was already released. Recognize such a
+            # duplicate by its id (`fields[4]`), and skip it.
             if fields[4] in ids or fields[4] in self._tombstones:
                 self.orphans.append(name)
                 continue
@@ -162,7 +162,9 @@ class ClaimQueue:
         return self.admitted < len(self) or self.is_marked(self.claim(self.names[name]))
 
     def is_marked(self, claim: QueuedClaim) -> bool:
-        """Return whether ``claim`` (an entry in a lock's queue) has made another client's non-blocking acquire fail."""
+        """Return whether ``claim``, an entry in a lock's queue, is marked as having blocked another client. A client
+        leaves such a mark when it tries to acquire the lock without waiting, and fails.
+        """
         return self._marked is not None and _distance(claim.sequence, self._marked) >= 0
 
     def blockers(self, name: str) -> list[str]:
@@ -172,8 +174,8 @@ class ClaimQueue:
         weights = (int(self._fields[other][2]) for other in range(position - 1, -1, -1))
         steps = rule.blockers(weights, int(self._fields[position][2]), int(self._fields[position][1]))
         if not steps and self.admitted < position:
-            # The semaphore has enough free permits for this entry. But an earlier entry is still waiting, because it
-            # specified a smaller capacity, and it must not be overtaken.
+            # The semaphore has enough free permits for this entry, but the entry must not overtake an earlier one that
+            # is still waiting. That one waits because its client was configured with a smaller total number of permits.
             first = "!".join(self._fields[self.admitted])
             return [first, *self.blockers(first)]
         return ["!".join(self._fields[position - 1 - step]) for step in steps]

@@ -61,7 +61,9 @@ def writes(requests: Sequence[Any]) -> bool:
 
 
 class RequestBatch:
-    """Collects the replies to several requests, and passes them to ``done`` together."""
+    """A collector for the replies to a batch of ZooKeeper requests. Once all have arrived, it passes them to the
+    callback ``done`` as one list.
+    """
 
     # The callback `done` runs in the connection's I/O thread or, if the ZooKeeper session has ended, in the
     # thread that sent the requests.

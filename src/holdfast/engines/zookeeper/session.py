@@ -45,11 +45,11 @@ class ZooKeeperSession:
         self.closed = False
         self.client: Any = None
         self._lock = threading.RLock()
-        # Why the session cannot be opened, or None if another attempt may succeed.
+        # This is the error that permanently prevents opening the session, or None if there is no such error.
         self._error: HoldfastError | None = None
         self._preparing = False
         self._callbacks: list[Callable[[], None]] = []
-        self._sent_at = 0.0  # the time at which this client began waiting for a reply from the server
+        self._sent_at = 0.0  # This is when the first request since the server's last reply was sent.
         self._received_at = 0.0
 
     # The following methods open the ZooKeeper session.
@@ -84,10 +84,10 @@ class ZooKeeperSession:
         )
 
     def _finish(self, error: HoldfastError | None = None) -> None:
-        """End an attempt to open the ZooKeeper session: store ``error`` (None on success), and run the
-        callbacks passed to `connect`.
+        """Finish an attempt to open the ZooKeeper session. Store ``error`` (None on success), and run the callbacks
+        that were passed to `connect`.
 
-        After a `ConnectionError`, the callbacks keep waiting instead.
+        If ``error`` is a `ConnectionError`, do neither: the callbacks stay registered for the next attempt.
         """
         with self._lock:
             self._preparing = False
@@ -99,7 +99,9 @@ class ZooKeeperSession:
             callback()
 
     def _on_state(self, client: Any, state: Any) -> None:
-        """Process a new state of the connection or session. kazoo calls this."""
+        """Handle a change in the state of the ZooKeeper connection: connected, suspended or lost. This
+        is a kazoo state listener.
+        """
         if client is not self.client:
             return
         if state == states.KazooState.CONNECTED:
@@ -120,7 +122,9 @@ class ZooKeeperSession:
                 self._finish(refused(exceptions.AuthFailedError(), self.target, False))
 
     def _lose_claims(self) -> None:
-        """Forget all locks after the session was lost, and notify the client that they are gone."""
+        """Stop tracking this client's held and requested locks after its ZooKeeper session was lost, and send it a
+        `GONE` notification for each.
+        """
         for own in self.state.end_session():
             self.state.notify(model.GONE, own.id)
 

@@ -41,8 +41,8 @@ class OwnClaim:
         self.parent = parent
         self.path = path
         self.token = token
-        # Whether this queue entry has been confirmed to the caller. After that, a repeated request to join the queue
-        # must not delete the entry.
+        # This becomes True once the caller has been told that it is in the lock's queue. From then on, a retry of the
+        # request to join the queue must not delete this entry.
         self.settled = False
         self.admitted = False
         # Whether this client had to wait for the lock, in which case others may be waiting behind it.
@@ -51,11 +51,11 @@ class OwnClaim:
         self.leaving = False  # whether a request to delete this queue entry has been sent
         # This is true while the lock's queue is being read to find out whether this client has got the lock.
         self.checking = False
-        # Maps the name of each ZooKeeper node that this queue entry watches to the set of all this client's
-        # entries that share the watch.
+        # This holds the ZooKeeper nodes that this queue entry watches, by name. Several of this client's entries can
+        # share a watch, so each name is mapped to the set of entries that share it.
         self.watched: dict[str, set[OwnClaim]] = {}
-        # This is the name of the entry just ahead in the queue, if deleting that entry is enough to give this client
-        # the lock. Otherwise it is ''.
+        # `predecessor` names the entry just ahead of this one in the queue, if this client gets the lock as soon as
+        # that entry is deleted. Otherwise it is ''.
         self.predecessor = ""
 
     @property
@@ -68,10 +68,12 @@ class OwnClaim:
 
 
 class SessionState:
-    """The locks that one client has or waits for, and the ZooKeeper nodes that it knows."""
+    """The client-side state of a ZooKeeper session: the locks that the client holds or waits for, and
+    cached information about znodes.
+    """
 
-    # `deliver` is the callback that receives notifications about this client's locks, or None if the client has not
-    # subscribed. `on_overload` is a callback for when the ZooKeeper server is overloaded with requests.
+    # Two attributes are callbacks. `deliver` receives notifications about this client's locks, and is None until the
+    # client subscribes. `on_overload` is called when the ZooKeeper server is overloaded with requests.
 
     def __init__(self, target: ZooKeeperTarget, namespace: str) -> None:
         self.target = target
@@ -90,7 +92,8 @@ class SessionState:
         self.deliver: Deliver | None = None
         # A new number for each session of this client, and 0 while there is no session.
         self.session_id = 0
-        # Maps the address of a lock's queue to this client's entries (claims) in that queue, keyed by claim id.
+        # This holds the client's own entries in the queues of locks, keyed first by the lock's address
+        # and then by the entry's id.
         self.claims: dict[str, dict[str, OwnClaim]] = {}
         # These queue entries may or may not exist in ZooKeeper, because the request to create them got no reply.
         self.unanswered: set[tuple[str, str]] = set()
@@ -169,9 +172,7 @@ class SessionState:
             own.watched.clear()
 
     def has(self, own: OwnClaim) -> bool:
-        """Return whether ``own``, an entry of this client in a lock's queue, is still current: the client still holds
-        the lock or waits for it with this entry.
-        """
+        """Return whether this client still holds or waits for a lock through its queue entry ``own``."""
         return self.own_claim(own.turnstile, own.id) is own
 
     def adopt(self, turnstile: Turnstile, queued: QueuedClaim, parent: str, stat: Any) -> OwnClaim | None:
@@ -189,7 +190,7 @@ class SessionState:
             self.claims.clear()
             self.unanswered.clear()
             self._tombstones.clear()
-            # The server may have lost its data, so forget which nodes exist.
+            # ZooKeeper may have lost its data, so clear the caches of which znodes exist and what they contain.
             self.parents.clear()
             self.contents.clear()
         return lost

@@ -43,7 +43,9 @@ class ZooKeeperTarget:
         return bool(self.acl == security.OPEN_ACL_UNSAFE)
 
     def with_ttl(self, ttl_s: float) -> ZooKeeperTarget:
-        """Return the same connection options with the session timeout that leases of this length need."""
+        """Return a copy of these connection options, with a ZooKeeper session timeout that suits
+        leases of ``ttl_s`` seconds.
+        """
         return replace(self, session_timeout_s=session_for(ttl_s))
 
     @property
@@ -60,7 +62,7 @@ class ZooKeeperTarget:
     def identity(self) -> str:
         """A text that identifies the ZooKeeper ensemble. All clients of the same ensemble have the same text."""
         hosts = sorted(self.hosts.split(","))
-        # A loopback address leads to another server on each machine, so the machine's name is added.
+        # A loopback address means a different server on each machine, so include this machine's name in that case.
         local = any(host.rpartition(":")[0] in ("localhost", "127.0.0.1", "[::1]") for host in hosts)
         return f"zookeeper:{platform.node() + ':' if local else ''}{','.join(hosts)}{self.chroot}"
 
@@ -72,7 +74,7 @@ class ZooKeeperTarget:
 
 
 def session_for(ttl_s: float) -> float:
-    """Return the session timeout that is needed for leases of ``ttl_s`` seconds."""
+    """Return the ZooKeeper session timeout, in seconds, that is needed for leases of ``ttl_s`` seconds."""
     # ZooKeeper's leader may learn of a client's heartbeats with a delay, so the session timeout must exceed the lease.
     return 1.5 * ttl_s + 1.5
 
@@ -122,7 +124,9 @@ def target_at(url: str) -> ZooKeeperTarget:
 
 
 def target_of(client: Any) -> ZooKeeperTarget:
-    """Return the settings of a KazooClient, for opening new connections like its own."""
+    """Extract the hosts, credentials and other settings from the KazooClient ``client``, so that holdfast can open its
+    own connections to the same ZooKeeper ensemble.
+    """
     names = ("keyfile", "keyfile_password", "certfile", "ca", "use_ssl", "verify_certs", "check_hostname")
     options = {name: getattr(client, name) for name in names}
     options |= {"auth_data": list(client.auth_data), "randomize_hosts": client.randomize_hosts}

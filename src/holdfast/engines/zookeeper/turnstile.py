@@ -101,7 +101,9 @@ class TurnstileOperations:
         )
 
     def _may_fit(self, turnstile: Turnstile, claim: Claim, queue: ClaimQueue) -> Operation[bool]:
-        """Return whether the lock is free for a client that does not want to wait."""
+        """Return whether the lock request ``claim`` could be granted without waiting, given
+        the lock's current ``queue``.
+        """
         # If the lock is not free, also tell its holders that another client wanted it.
         if len(queue):
             rule.check_capacity(turnstile, queue.capacity_of(turnstile))
@@ -112,7 +114,8 @@ class TurnstileOperations:
 
     def _create(self, turnstile: Turnstile, claim: Claim) -> Operation[tuple[OwnClaim, ClaimQueue] | None]:
         """Add an entry to the queue of a lock. Return the entry and the queue."""
-        # Return None if the server has just deleted the empty queue, so that the caller has to try again.
+        # ZooKeeper deletes the node of an empty queue automatically. If it has just done so, this returns None, and
+        # the caller must try again.
         state, parent = self.state, self.state.turnstile_path(turnstile.address)
         acl = state.target.acl
         state.unanswered.add((turnstile.address, claim.id))
@@ -142,7 +145,7 @@ class TurnstileOperations:
             raise
 
     def _check_container(self, replies: list[Any]) -> None:
-        """Raise `Unsupported` if the server is too old to create container nodes."""
+        """Raise `Unsupported` if ``replies`` show that the ZooKeeper server is too old to support container znodes."""
         for reply in replies:
             if isinstance(reply, UnimplementedError):
                 self.state.checked(reply)
@@ -189,9 +192,11 @@ class TurnstileOperations:
         return own
 
     def _mark_wanted(self, parent: str, queue: ClaimQueue) -> Operation[None]:
-        """Tell the holders of a lock that another client wants it."""
-        # This is for a client that tried the lock without waiting. It has no queue entry for the holders to see, so
-        # create a ZooKeeper node as a marker.
+        """Tell the current holders of a lock that this client wants it. ``parent`` is the lock's path in ZooKeeper, and
+        ``queue`` lists its holders and waiters.
+        """
+        # Holders normally notice a waiting client by its entry in the lock's queue. A client that only tries the lock,
+        # without waiting, has no such entry, so it creates a separate znode for the holders to see.
         admitted = queue.admitted
         if admitted and not queue.is_marked(last := queue.claim(admitted - 1)):
             (reply,) = yield [Create2(f"{parent}/{wanted_name(last)}", b"", self.state.target.acl, EPHEMERAL)]
@@ -212,7 +217,8 @@ class TurnstileOperations:
         # With `tombstone`, ZooKeeper remembers that the client has left, so that a delayed request cannot add it again.
         state, parent = self.state, self.state.turnstile_path(turnstile.address)
         own = state.own_claim(turnstile, claim_id)
-        # If an earlier attempt to delete this queue entry got no reply, the entry counts as having existed.
+        # `own.leaving` means that an earlier request to delete this queue entry was sent but not answered. That request
+        # may have succeeded, so report that the entry existed even if it is gone now.
         existed = own is not None and own.leaving
         if own is not None and not tombstone and (yield from self._delete(own)):
             return True
@@ -222,8 +228,8 @@ class TurnstileOperations:
                 return earlier
             queued = queue.find(claim_id)
             if queued is not None and own is None and not tombstone:
-                # This evicts another client's entry. Leave no tombstone (a record of a release), because the evicted
-                # client would conclude from it that it had released the lock itself.
+                # The entry belongs to another client, so this is an eviction. Delete it without leaving a tombstone (a
+                # record of a release), which would make the evicted client think that it had released the lock itself.
                 (reply,) = yield [Delete(f"{parent}/{queued.name}", -1)]
                 if isinstance(reply, NoNodeError):
                     continue
@@ -264,8 +270,9 @@ class TurnstileOperations:
         return Transaction([SetData(own.path, b"", -1), delete])
 
     def _add_tombstone(self, parent: str, claim_id: str, queued: QueuedClaim | None, existed: bool) -> Operation[bool]:
-        """Create a tombstone (a ZooKeeper node which records that the lock request ``claim_id`` has ended), and in the
-        same transaction delete its queue entry ``queued``, if any.
+        """Create a tombstone: a ZooKeeper node that records that the lock request ``claim_id`` has ended.
+
+        If ``queued``, the request's entry in the lock's queue, is given, delete it in the same transaction.
         """
         # Return False if the ZooKeeper transaction failed because other clients changed the queue meanwhile.
         state = self.state
@@ -309,8 +316,8 @@ class TurnstileOperations:
                 else:
                     requests.setdefault(path, GetChildren(path, None))
             plan.append((turnstile, claim, own, path))
-        # Send a sync request along with the reads. Only ZooKeeper's leader knows whether the session has expired, and
-        # the reads do not reach the leader.
+        # Send ZooKeeper's `sync` request along with the reads, to find out whether the session has expired. Only the
+        # ensemble's leader knows that, and plain reads do not reach the leader.
         synced, *replies = yield [state.sync, *requests.values()]
         state.checked(synced, wrote=False)
         found = dict(zip(requests, replies, strict=True))

@@ -38,7 +38,9 @@ class NodeWatch:
 
 
 class ClaimWatcher:
-    """Watches the locks that a client has or waits for, and notifies the client of changes."""
+    """A watcher that sets ZooKeeper watches on the locks that a client holds or waits for. It notifies the client when,
+    for example, a lock is granted or lost.
+    """
 
     # The attribute `resync` is a callback that tells the client to re-read its locks whenever
     # notifications may have been missed.
@@ -47,17 +49,19 @@ class ClaimWatcher:
         self.resync: Callable[[], None] = lambda: None
         self._session = session
         self._state = session.state
-        self._turnstiles: dict[str, Turnstile] = {}  # maps an address to the group there whose changes are watched
-        # One watch callback is reused for each watched group of processes, because kazoo would keep
-        # every new callback in memory.
+        self._turnstiles: dict[str, Turnstile] = {}  # the queues that are watched for changes, by address
+        # kazoo keeps every distinct watch callback in memory, so create only one for each watched group
+        # of processes, and reuse it.
         self._children_callbacks: dict[str, Any] = {}
-        self._node_watches: dict[str, NodeWatch] = {}  # maps the path of a ZooKeeper node to the watch on it
+        self._node_watches: dict[str, NodeWatch] = {}  # the active watches, by the path of the watched ZooKeeper node
         session.on_ready = self._on_connected
 
     # The following methods watch the queues in which this client is waiting for a lock.
 
     def watch_waiting(self, own: OwnClaim, queue: ClaimQueue) -> None:
-        """Watch a queue in which this client waits for a lock."""
+        """Set the ZooKeeper watches for ``own``, this client's waiting entry in a lock's ``queue``. Both that entry and
+        the entries that block it are watched.
+        """
         # The client is notified when it gets the lock, or when its entry was deleted.
         own.waited = True
         own.predecessor = queue.predecessor(own.name)
@@ -219,7 +223,8 @@ class ClaimWatcher:
 
         def on_reply(replies: list[Any]) -> None:
             if isinstance(replies[0], NoNodeError):
-                # ZooKeeper has deleted the empty queue's node, and its watch too, so set up both again.
+                # ZooKeeper deleted the znode of the lock's queue because it was empty, which also ended the watch on
+                # it. Recreate the znode and watch it again.
                 self._session.exchange(self._watch_requests(turnstile), ignore)
 
         path = self._state.turnstile_path(turnstile.address)

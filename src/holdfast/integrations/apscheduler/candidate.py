@@ -103,7 +103,8 @@ class SchedulerCandidate:
         if not failed:
             # This scheduler has caught up on the jobs that became due while no scheduler was the leader.
             self._gap_s = 0.0
-        # Subtract 0.1 s, because the scheduler always wakes up slightly after the next job is due.
+        # `_looks_at` is when the scheduler will next check for due jobs. Set it 0.1 s early, because the scheduler
+        # always wakes up slightly after the next job is due.
         self._looks_at = float("inf") if wait_s is None else wall() + wait_s - 0.1
 
     def note_run(self, job: Any, run_time: datetime) -> None:
@@ -115,12 +116,11 @@ class SchedulerCandidate:
         self._news.set()
 
     def allowed_delay_s(self, run_time: datetime, private: bool) -> float:
-        """Return how many extra seconds a job's run that was due at ``run_time`` may be late
-        before it counts as missed.
+        """Return the number of seconds to add to a job's misfire grace time for the run that was due at ``run_time``.
 
-        The allowance covers the time in which no scheduler was the leader or knew of the job. Without it,
-        APScheduler would skip such runs although a scheduler was running. ``private`` says whether the job exists
-        only in this scheduler's memory.
+        The extra time covers the period in which no scheduler was the leader, or the leader did not know of the job.
+        Without it, APScheduler would skip the run as missed, although a scheduler was running. ``private`` says whether
+        the job exists only in this scheduler's memory.
         """
         if run_time.timestamp() >= self._leads_since:
             return self._delay_s
@@ -138,8 +138,8 @@ class SchedulerCandidate:
         if due is not None:
             job.modify(next_run_time=due)
         elif job.next_run_time <= now:
-            # The job's trigger has no runs left, so remove the job. (If its next run time were in the future, it would
-            # be a new job that reuses an old id, and would be kept.)
+            # An earlier leader has already done this job's last run, so remove the job. The check above spares a job
+            # whose next run is in the future, because that is a new job that reuses an old id.
             log.info(
                 "the job %s has run on another machine and has no further runs scheduled, so it is removed", job.id
             )
@@ -203,8 +203,9 @@ class SchedulerCandidate:
         ttl_s = leadership.remaining_s
         now = monotonic()
         self._gap_s = min(now - self._waits_since, now - self._busy_at + ttl_s)
-        # In-memory jobs continue from the run times that the previous leader stored, so a run may have become due even
-        # before this process started. Allow such runs to be late by at least two lease lengths.
+        # In-memory jobs resume their schedules from the last run times that the previous leader stored. A
+        # run may therefore have been due since before this process started, so let it start late by at
+        # least twice the lease's TTL.
         self._private_gap_s = max(self._gap_s, 2 * ttl_s)
         self._leads_since = wall()
         self._is_stored = False
@@ -226,11 +227,13 @@ class SchedulerCandidate:
         self._finish_jobs(leadership, cell)
 
     def _finish_jobs(self, leadership: Leadership, cell: OpenCell) -> None:
-        """Stop starting scheduled jobs, and save their last run times in ``cell`` for the next leader.
+        """Stop starting scheduled jobs, and save when each last ran so that the next leader can continue the schedule.
+        ``cell`` is the shared record in which these times are saved.
 
         If this scheduler was asked to hand over its leadership, also wait until its running jobs have ended.
         """
-        # APScheduler holds this lock until it has stored the jobs that it has just started, so this waits for that.
+        # APScheduler holds `_jobstores_lock` while it starts due jobs and saves them. Take the lock, so that any such
+        # work is finished before this scheduler stops acting as the leader.
         with self._scheduler._jobstores_lock:
             self._leadership = None
         if leadership.is_leader and not self._is_stored:
@@ -246,8 +249,8 @@ class SchedulerCandidate:
         return sum(sum(executor._instances.values()) for executor in [*self._scheduler._executors.values()])
 
     def _stay_out(self) -> None:
-        """Wait before campaigning again, for the ``stay_out_s`` seconds given in the last request
-        for this leader to resign.
+        """Wait before running for leader again, after this scheduler was asked to resign. The request to resign says
+        how long to wait, in its field ``stay_out_s``.
         """
         until = monotonic() + (0.0 if self._request is None else self._request.stay_out_s)
         while not self._closing and (left_s := until - monotonic()) > 0:
@@ -260,13 +263,15 @@ class SchedulerCandidate:
         If the write fails while this scheduler still leads, log a warning and clear ``_is_stored``,
         so that it is retried later.
         """
-        # Set this flag before building `record`, so that a job that runs meanwhile can clear it and cause another save.
+        # Mark the run times as saved before collecting them, not after. A job that runs in the meantime then clears the
+        # flag again, which triggers another save.
         self._is_stored = True
         record = b"{}"
         if self._stores(private=True):
             present = {job.id for job in self._private_jobs()}
             if self._scheduler.state != base.STATE_STOPPED:
-                # Keep the previous set of job ids after a shutdown, which removes all jobs from memory.
+                # Shutting down the scheduler removes all jobs from memory, so update the remembered job ids only if
+                # it has not been shut down.
                 self._present = present
             record = self._last_runs.dump(self._present, self._client.capabilities.max_value_bytes)
         try:
@@ -291,7 +296,7 @@ class SchedulerCandidate:
         the scheduler's next wake-up.
         """
         if not self._scheduler._jobstores_lock.acquire(blocking=False):
-            return  # The scheduler holds the lock, so it is checking its job stores itself right now.
+            return  # The lock on the job stores is busy, so the scheduler is already checking them for due jobs.
         began = monotonic()
         try:
             for store in self._stores(private=False):
@@ -299,7 +304,8 @@ class SchedulerCandidate:
                 if due is not None and due.timestamp() < self._looks_at:
                     self._delay_s = self._look_s
                     self._scheduler.wakeup()
-        except Exception as trouble:  # The scheduler itself logs a warning when it next needs the job store.
+        except Exception as trouble:
+            # No warning is needed here, because APScheduler logs one when it next uses the failing job store.
             log.debug("could not check the shared job stores for jobs that other processes have added: %s", trouble)
         finally:
             self._scheduler._jobstores_lock.release()

@@ -14,11 +14,11 @@ from .modules import is_private
 
 
 class JobStores(dict[str, Any]):
-    """A replacement for APScheduler's dict of job stores, keyed by alias. It lets the scheduler check again before each
-    due job that it may still run jobs.
+    """A replacement for APScheduler's dict of job stores. It wraps the stores so that, before each due job starts, the
+    scheduler checks that it is still allowed to run jobs.
 
-    ``is_processing()`` returns whether the calling thread is currently starting due jobs. ``may_run()`` returns whether
-    the scheduler may start another one.
+    ``may_run()`` makes that check. ``is_processing()`` returns whether the calling thread is starting due jobs; the
+    stores are wrapped only then.
     """
 
     def __init__(self, stores: dict[str, Any], is_processing: Callable[[], bool], may_run: Callable[[], bool]) -> None:

@@ -30,7 +30,9 @@ class LastRuns:
         self._elsewhere.pop(job_id, None)
 
     def load(self, stored: bytes | None) -> None:
-        """Merge in the last run times of jobs that the previous leader stored as JSON."""
+        """Load the times at which scheduled jobs last ran from ``stored``, the JSON that the previous leader saved. If
+        a job's time is already known, keep the later of the two.
+        """
         for job_id, at in json.loads(stored or b"{}").items():
             # Keep the later time, because this process may have run the job more recently and failed to store that.
             if at > self._all.get(job_id, 0.0):

@@ -13,10 +13,11 @@ AllowedDelay = Callable[[Any, datetime], float]
 
 
 class TolerantExecutor:
-    """A wrapper of an APScheduler executor that lets some runs of a job start later than its misfire_grace_time allows.
+    """A wrapper around an APScheduler executor that lets a job start later than its ``misfire_grace_time`` allows, for
+    example after a change of leader.
 
-    ``on_submit`` is called with the job and its run times before the job is started. If it returns
-    False, the job is not started.
+    ``allowed_delay_s`` returns how many extra seconds a run may be late. ``on_submit`` is called with the job and its
+    run times before the job is started. If it returns False, the job is not started.
     """
 
     def __init__(
@@ -33,9 +34,10 @@ class TolerantExecutor:
 
 
 def _with_grace(job: Any, more_s: float) -> Any:
-    """Return a copy of a job whose runs may be late by ``more_s`` more seconds.
+    """Return a copy of an APScheduler job with its ``misfire_grace_time`` extended by ``more_s`` seconds.
 
-    The job itself stays as it is, since APScheduler stores it after the run has begun.
+    The original must not be changed: APScheduler saves it to the job store after starting a run, which would
+    make the extension permanent.
     """
     if job.misfire_grace_time is None:
         return job

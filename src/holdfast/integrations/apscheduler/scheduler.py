@@ -72,7 +72,8 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         return self._processing_thread == get_ident()
 
     def _may_run(self) -> bool:
-        # While the scheduler stops, its executors start no more jobs, and due jobs are left to the next leader.
+        # A scheduler that is shutting down starts no more jobs. It leaves the jobs that are due
+        # to the next elected leader.
         return self._candidate is not None and self._candidate.leads and self.state != base.STATE_STOPPED
 
     def _process_jobs(self) -> float | None:
@@ -89,8 +90,8 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
             wait_s = super()._process_jobs()
             self._not_stored = None
         except Exception as trouble:
-            # Catch every error: it would end APScheduler's thread, and this process would stay the
-            # leader without running any jobs.
+            # An uncaught error would end APScheduler's thread, and this process would then stay the leader without
+            # running any jobs. So catch them all.
             if isinstance(trouble, jobstores.JobLookupError) and self._not_stored is None:
                 log.info(
                     "another process removed a job from the job store while this scheduler was starting it: %s", trouble

@@ -85,7 +85,9 @@ class AsyncMethods:
         timeout: Any = _base.DEFAULT_TIMEOUT,  # noqa: ASYNC109
         version: int | None = None,
     ) -> Any:
-        """Do the same as `get_or_set`. ``default`` may be an async function."""
+        """Return the cached value of ``key``, or store and return ``default`` if there is none. This is the async
+        version of `get_or_set`, and ``default`` may be an async function.
+        """
         from . import ahf
 
         ttl_s = self.get_backend_timeout(timeout)

@@ -43,8 +43,8 @@ DEFAULT = _base.DEFAULT_TIMEOUT
 NUMBERS = {"replicas": 3, "write": 2, "read": 2}
 """The numbers of a `ShardedStore` by default. With any of them in its options, a cache is such a store."""
 
-# Django creates a separate cache object for each thread, so the stores are kept here, where all threads share them. The
-# key is the cache's settings, plus the process id for an in-memory cache.
+# Django creates a separate cache object for each thread. This dict lets all of them share one `ShardedStore`. Its key
+# is the cache's settings and, for an in-memory cache, the process id.
 _stores: dict[tuple[str, int], ShardedStore] = {}
 
 
@@ -143,8 +143,9 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         return count
 
     def incr_version(self, key: str, delta: int = 1, version: int | None = None) -> int:
-        """Move a cached value to the key's version ``version + delta``, and return that
-        version. The expiry time is kept.
+        """Add ``delta`` to the version of the cache key ``key``, and return the new version.
+
+        The value is stored under the new version with the same expiry time, and deleted under the old one.
         """
         old: int = self.version if version is None else version
         found = self.store.entry(self.make_and_validate_key(key, version=old))
@@ -162,10 +163,10 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         return self.store.update(self.make_and_validate_key(key, version=version), change, ttl_s=ttl_s)
 
     def get_or_set(self, key: str, default: Any, timeout: Any = DEFAULT, version: int | None = None) -> Any:
-        """Return the value of ``key``.
+        """Return the cached value of ``key``. If there is none, store ``default`` and return that.
 
-        If it is missing and ``default`` is a function, one process calls it, while all others wait for the value,
-        however long that takes.
+        If ``default`` is callable, only one process calls it to compute the value. All others wait for the
+        result, however long that takes.
         """
         from . import hf
 
@@ -221,7 +222,9 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         return lock_until_commit(f"cache:{self.make_key(key, version=version)}", **given)
 
     def ttl(self, key: str, version: int | None = None) -> int | None:
-        """Return how many seconds the value lasts, rounded up: None if it never expires, and 0 if there is none."""
+        """Return the number of seconds until ``key`` expires, rounded up. Return None if it never expires, and 0
+        if it is not in the cache.
+        """
         left_ms = self.pttl(key, version)
         return None if left_ms is None else math.ceil(left_ms / 1000)
 

@@ -81,8 +81,8 @@ class LockUntilCommit(Lock):
         for connection in connections:
             end = _TransactionEnd(hold)
             connection.on_commit(end)
-            # Register no extra `on_commit` callback inside a Django `TestCase`, which counts these
-            # callbacks but never calls them.
+            # `_Commit.of` registers a second `on_commit` callback. Skip that inside a Django `TestCase`, which never
+            # calls these callbacks but does count them.
             if not any(map(_is_of_test_case, connection.atomic_blocks)):
                 _Commit.of(connection).ends.add(end)
 
@@ -140,8 +140,8 @@ class _Hold:
         self._count = count
 
     def end(self) -> None:
-        """Record that one of the transactions that keep this lock has ended. Release the lock if it was the last one
-        and the lock's ``with`` block is over.
+        """Record that one of the database transactions for which this lock is held has ended. Release the lock once all
+        of them have ended and its ``with`` block has been left.
         """
         self._count -= 1
         if not self._count and not self.in_block and self.lock is not None:
@@ -184,7 +184,8 @@ class _Commit:
         first = connection.run_on_commit[0][1]
         if not isinstance(first, cls):
             first = cls()
-            # The empty set ties the callback to no savepoint, so rolling back a savepoint does not discard it.
+            # Django stores each on_commit callback with a set of savepoint ids, and discards it if one of those
+            # savepoints is rolled back. Pass an empty set, so that this callback is kept.
             connection.run_on_commit.insert(0, (set(), first, False))
         return first
 
@@ -194,9 +195,11 @@ class _Commit:
 
 
 def _hold_of(lock: Lock) -> _Hold | None:
-    """Return the record that keeps ``lock`` held until an open Django transaction ends, or None if there is none.
+    """Return the `_Hold` object that postpones the release of ``lock`` until an open Django transaction
+    ends, or None if there is none.
 
-    Only acquisitions whose ``with`` block is still running count. If there are several, the innermost one is used.
+    Only ``with`` blocks on the lock that are still running are considered. If they are nested, return the
+    object of the innermost one.
     """
     for connection in _in_transaction():
         for _, function, *_ in reversed(connection.run_on_commit):

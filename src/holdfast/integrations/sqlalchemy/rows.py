@@ -16,14 +16,16 @@ from ...errors import Misuse, StaleToken, shown
 
 
 class Fenced:
-    """A mixin for mapped classes, whose rows refuse changes by a process that has lost its lock.
+    """A mixin for SQLAlchemy mapped classes that protects their rows from writes by a process that has lost its lock.
 
-    It adds the column ``fence``: the token of the lease under which a row was written last. Set ``fence`` to the token
-    of your lease whenever you change a row. The flush raises `StaleToken` if the row was written under a newer token.
-    If you forget to set ``fence``, the flush raises `StaleToken` only if the row was written under a newer token after
-    you had read it. A session reads its objects again after each commit, so set ``fence`` in each transaction.
+    It adds the column ``fence``, which holds the fencing token of the row's last writer. Whenever you change a
+    row, set ``fence`` to the token of your lease. The flush then raises `StaleToken` if the row was already
+    written with a newer token.
 
-    ORM statements and bulk methods that would change rows without this check raise `Misuse`. Use `execute_fenced`.
+    If you forget to set ``fence``, the flush detects a newer token only if it was written after you read the row. A
+    session reloads its objects after each commit, so set ``fence`` in every transaction.
+
+    ORM statements and bulk methods that would bypass this check raise `Misuse`. Use `execute_fenced` instead.
     """
 
     if TYPE_CHECKING:
@@ -112,16 +114,20 @@ def _check_row(mapper: Mapper[Any], connection: Connection, key: tuple[Any, ...]
 
 
 def latest(query: Select[Any]) -> Select[Any]:
-    """Return a query that reads the rows that an UPDATE sees. On MySQL, a plain SELECT reads an earlier snapshot."""
+    """Return a version of ``query`` that sees the latest committed rows, as an UPDATE does.
+
+    On MySQL and MariaDB, a plain SELECT reads from an older snapshot, so FOR UPDATE is added there.
+    """
     return query.suffix_with("FOR UPDATE", dialect="mysql").suffix_with("FOR UPDATE", dialect="mariadb")
 
 
 @event.listens_for(Session, "before_flush")
 def _include_children(session: Session, *_: object) -> None:
-    """Before a flush, mark certain child objects as modified, so that their fencing tokens are checked too.
+    """Before a flush, make sure that fencing tokens are also checked for child rows that are changed only through a
+    relationship of their parent.
 
-    These are children whose foreign key is set in a second UPDATE, through a relationship of their parent. SQLAlchemy
-    does not call ``before_update`` for them unless they have changes of their own.
+    SQLAlchemy may set such a child's foreign key in a separate UPDATE, without calling the ``before_update`` hook that
+    checks the token. Marking the child as modified makes it call the hook.
     """
     for parent in (*session.dirty, *session.deleted):
         state = cast("InstanceState[Any]", sqlalchemy.inspect(parent))

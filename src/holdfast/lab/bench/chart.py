@@ -127,7 +127,9 @@ class _Panel:
                 _mark(canvas, point, strategy, label)
 
     def x(self, waiters: int) -> float:
-        """Return the x coordinate for a number of waiting processes."""
+        """Return the x coordinate in this chart at which to plot the result for ``waiters`` waiting
+        processes. The axis is logarithmic.
+        """
         least, most = math.log(self.waiters[0]), math.log(self.waiters[-1])
         part = (math.log(waiters) - least) / (most - least) if most > least else 0.5
         return self.left + 10 + part * (self.right - self.left - 20)
@@ -167,7 +169,9 @@ def _path(canvas: Canvas, points: Sequence[Point], strategy: str) -> None:
 
 
 def _mark(canvas: Canvas, point: Point, strategy: str, label: str) -> None:
-    """Draw a mark in a chart, with a label that appears when the mouse is over the mark."""
+    """Draw one data point of a benchmark chart, in the shape and colour used for the waiting strategy
+    ``strategy``. ``label`` is its tooltip.
+    """
     x, y = point
     shape = SHAPES.get(strategy)
     hover = f"<title>{label}</title>" if label else ""

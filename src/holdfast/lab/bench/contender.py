@@ -71,7 +71,9 @@ class _CountedLink:
 
 
 class HoldfastContender:
-    """A lock of holdfast that a benchmark measures."""
+    """A wrapper around a holdfast lock for use in benchmarks. It is a context manager, and counts the
+    requests that the lock sends.
+    """
 
     # `strategy` is how the lock waits, and `options` are its other options.
 

@@ -73,7 +73,9 @@ class Team:
 
     @contextlib.contextmanager
     def contenders(self, number: int, make: Make) -> Generator[ContenderCrew]:
-        """Let several worker processes compete for a lock during the ``with`` block."""
+        """Make ``number`` of the benchmark's worker processes ready to compete for a lock, and yield an object that
+        controls them during the ``with`` block.
+        """
         # Each process creates its lock object with `make`.
         pipes = self._pipes[:number]
         _command(pipes, make)
@@ -90,7 +92,9 @@ class ContenderCrew:
         self._make = make
 
     def contest(self, seconds: float, inside_s: float) -> Contest:
-        """Let all workers compete for the lock for some seconds, and return the results."""
+        """Let all worker processes compete for the benchmark's lock for ``seconds`` seconds, and return the
+        measurements, such as waiting times and the number of handovers.
+        """
         # Each time that a worker gets the lock, it holds the lock for `inside_s` seconds.
         shared = self._shared
         shared[LAST], shared[HANDOVERS], shared[STOP] = -1, 0, 0
@@ -111,8 +115,8 @@ class ContenderCrew:
         )
 
     def idle(self, seconds: float) -> Idle:
-        """Hold the lock, and measure for ``seconds`` how much CPU time and how many
-        requests the waiting workers use.
+        """Measure the cost of waiting for a lock: hold the lock for ``seconds`` while the benchmark's workers wait for
+        it. Return their total CPU usage and request rate.
         """
         waiters = self._pipes[1:]
         lock = self._make()

@@ -57,17 +57,17 @@ class _Queues:
             line.setdefault(queued["id"], _Waiter(queued, 1 if weight is None else weight, self.asked))
 
     def forget(self, of: Event) -> _Waiter | None:
-        """Stop tracking a lock request, because it was granted or abandoned. ``of`` is a
-        recorded event of that request.
+        """Stop tracking a lock request, because it was granted or abandoned. ``of`` is an event from the test's history
+        that identifies the request.
 
-        Return the request's entry in the modelled queue, or None if it was not queued.
+        Return the request's entry in this checker's model of the lock's queue, or None if it was not queued.
         """
         self.asks.pop(of["id"], None)
         return self.waiting.get(of["key"], {}).pop(of["id"], None)
 
     def note_overtaking(self, began: Holding, holding: list[Holding], most: int) -> None:
-        """Record which waiting lock requests were overtaken by the new acquisition ``began``. A request is overtaken if
-        it is now blocked by requests that were made after it.
+        """Check the fairness of the new lock acquisition ``began``: mark each waiting request as overtaken if it is now
+        blocked by holders that asked for the lock later than it did.
         """
         # `holding` lists the lock's current holders, and `most` is the lock's capacity.
         number = self.number.get(began.id, 0)

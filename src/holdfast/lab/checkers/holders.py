@@ -15,13 +15,14 @@ def capacities(start: Event) -> Mapping[Name, int] | int:
     """Return how many processes may hold each lock at the same time, as recorded in ``start``, the
     event that describes a test.
     """
-    # The result is one number for all locks, or a mapping from the locks' names to numbers.
+    # The result is either a single number that applies to every lock, or a mapping from lock names to numbers.
     return start.get("capacity") or 1
 
 
 def capacity(of: Mapping[Name, int] | int, key: Name) -> int:
     """Return how many processes may hold a lock at the same time."""
-    # `of` is one number for all locks, or maps locks to numbers. A lock without a number may have one holder.
+    # `of` is either one limit for all locks, or a mapping from each lock to its limit. Locks that are missing from the
+    # mapping have a limit of 1.
     if isinstance(of, int):
         return of
     return of.get(key, of.get(str(key), 1))
@@ -81,7 +82,8 @@ class Holders:
         id, who, weight = own["id"], own["who"], own.get("weight")
         asked = self._weights.pop(id, 1)
         if id in self._over:
-            # The lease ended before the process learned that it had the lock.
+            # The history has already recorded the end of this lease, before the process learned that it had got the
+            # lock. So the process does not count as a holder.
             self._over.discard(id)
             return None
         if own["at"] <= self._dying_until.get(who, -1.0) or id in self._by_id:
@@ -103,7 +105,9 @@ class Holders:
         return list(self.by_key.get(key, {}).values())
 
     def all(self) -> list[Holding]:
-        """Return which processes hold which locks, after the events read so far."""
+        """Return a `Holding` for each lock acquisition that is still in effect at this point of
+        the test's recorded history.
+        """
         return list(self._by_id.values())
 
 

@@ -37,10 +37,10 @@ SHOWN_STATES = 3
 
 
 def check(events: Iterable[Event], most_steps: int = MOST_STEPS) -> Verdict:
-    """Check that the recorded operations on each value are linearizable.
+    """Check that the operations recorded in ``events`` are linearizable, separately for each key.
 
-    This means that one order of the operations explains all answers. The search for such an order gives up after
-    ``most_steps`` steps. The value is then reported as undecided.
+    This searches for a sequential order of the key's operations that explains all their results. If the search takes
+    more than ``most_steps`` steps, it gives up and reports the key as undecided.
     """
     verdict = Verdict("linearizable")
     events = list(events)
@@ -91,7 +91,9 @@ def by_key(events: Iterable[Event]) -> dict[Name, list[HistoryOperation]]:
 
 
 def _contradiction(model: Model, key: Name, stuck: Stuck) -> str:
-    """Return a message that explains why a recorded answer to an operation is impossible."""
+    """Return a message that describes the linearizability violation ``stuck``: which operation on ``key`` had an
+    impossible result, and which states the value could have been in before it.
+    """
     operation = stuck.operation
     states = "; or ".join(map(model.describe, stuck.states[:SHOWN_STATES]))
     more = f"; or {len(stuck.states) - SHOWN_STATES} more" if len(stuck.states) > SHOWN_STATES else ""

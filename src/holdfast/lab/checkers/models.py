@@ -18,9 +18,10 @@ DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
 
 @dataclass(eq=False, slots=True)
 class HistoryOperation:
-    """A recorded operation on a value: its call, and how it ended."""
+    """One read or write in a test's recorded history, with the events at which it was called and at which it ended."""
 
-    # `outcome` is `DONE`, `REFUSED`, or `UNKNOWN` if the operation may or may not have taken effect.
+    # `outcome` is one of `DONE`, `REFUSED` and `UNKNOWN`. `UNKNOWN` means that the operation may or
+    # may not have taken effect.
 
     call: Event
     end: Event | None
@@ -42,8 +43,8 @@ class ModelFence(NamedTuple):
     includes the holder's fencing token and the id of its lock request.
     """
 
-    # A lock holder must open a stored value before writing it. `opening` counts how often this holder has done so, and
-    # only writes with the latest count are accepted.
+    # A lock holder must open a stored value before it can write it, and may open it more than once. `opening` numbers
+    # these opens. Only writes made through the most recent one are accepted.
 
     token: int
     claim: str
@@ -82,11 +83,11 @@ class Model(Protocol):
         ...
 
     def over(self, state: State, operation: HistoryOperation) -> bool:
-        """Return whether ``operation`` can never take effect any more, in ``state`` or in any later state, so that the
-        linearizability search can ignore it.
+        """Return whether ``operation`` is impossible both in ``state`` and in every later state of the value. If so,
+        the linearizability checker no longer needs to consider it.
         """
-        # Returning False is always correct. Returning True lets the linearizability check discard the
-        # operation, which makes it faster.
+        # It is always safe to return False. True is only an optimization: it lets the linearizability check drop the
+        # operation from its search.
         ...
 
     def describe(self, state: State) -> str:
@@ -186,7 +187,8 @@ class CellModel:
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
         self.drops = any(operation.op == "drop" for operation in operations)
         self.bump = int(any(operation.version is not None for operation in operations))
-        # Maps the id of each recorded ``open`` call to the fence (write permission) that it got.
+        # Opening a stored value gives the caller a permission to write it, called a fence. This dict maps the id of
+        # each recorded ``open`` call to its fence.
         fences: dict[Any, ModelFence] = {}
         numbers: dict[tuple[int, str], int] = {}
         for operation in operations:
@@ -251,9 +253,11 @@ class CellModel:
 
 
 def _below(one: ModelFence, other: ModelFence) -> bool:
-    """Return whether the write permission (fence) ``one`` is older than ``other``.
+    """Return whether ``one`` is older than ``other``. Each is a fence: a lock holder's
+    permission to write a stored value.
 
-    It is older if it has a lower fencing token, or if the same lock holder obtained it earlier.
+    A fence is older if its fencing token is lower. Of two fences with the same token and holder, the
+    one obtained first is older.
     """
     return one.token < other.token or (one[:2] == other[:2] and one.opening < other.opening)
 

@@ -96,19 +96,20 @@ class _Search:
     def __init__(self, model: Model, most_steps: int) -> None:
         self.model = model
         self.left = most_steps
-        # Each configuration is a state that the value could be in, paired with a bit mask of the operations that
-        # have taken effect to reach it.
+        # The linearizability search keeps every possibility that fits the history so far. Each one is a pair: the state
+        # of the key, and a bit mask that says which of the pending operations have already taken effect.
         self.configurations: set[Configuration] = {(model.initial(), 0)}
-        # Each pending operation is identified by one bit of a mask. This maps those bits to the operations that cannot
-        # change the value, such as reads.
+        # `silent` holds the pending operations that cannot change the key's value, such as reads. Each is stored under
+        # the bit that represents it in the search's bit masks.
         self.silent: dict[int, HistoryOperation] = {}
-        # Each pending operation is identified by one bit of a mask. This maps those bits to the operations
-        # that may change the value.
+        # This holds the operations in progress that may change the value, such as writes. Each is keyed by the bit that
+        # represents it in bit masks.
         self.active: dict[int, HistoryOperation] = {}
-        # Each pending operation is identified by one bit. This maps an effect on the value to the bits of all
-        # operations with that effect.
+        # This groups the pending operations that would change the value in the same way. It maps each such effect to
+        # the bits that represent those operations in a bit mask.
         self.alike: dict[Hashable, list[int]] = {}
-        # Maps the bit that identifies a pending operation to the effect which that operation has on the value.
+        # Each pending operation is identified by one bit. This is the inverse of `alike`: it maps an operation's bit to
+        # the effect that the operation has on the stored value.
         self.likes: dict[int, Hashable] = {}
         self.bits: dict[HistoryOperation, int] = {}
         self.maybe = 0  # This bit mask marks the pending operations that may or may not ever take effect.
@@ -145,7 +146,8 @@ class _Search:
         """Process the recorded result of ``operation`` in the linearizability search: discard every candidate order of
         operations that contradicts it.
         """
-        # Return None if at least one order remains possible, and otherwise a description of the contradiction.
+        # The result is None if some order of the operations still explains all results so far. Otherwise it describes
+        # the linearizability violation.
         bit = self.bits[operation]
         kept = self._with(bit, operation)
         if not kept:
@@ -270,10 +272,10 @@ def _effect(unknown: HistoryOperation) -> Hashable:
 
 
 def _first_attempt(refused: HistoryOperation) -> HistoryOperation:
-    """Return a hypothetical earlier attempt of ``refused``, an operation that a server refused during a test. The
-    attempt's outcome is unknown.
+    """Return a hypothetical first attempt, with an unknown outcome, of the recorded operation ``refused``.
 
-    The linearizability checker has to consider it, because it may have succeeded without the client's knowledge.
+    A server that refused an operation may have refused only a retry, after the first attempt had succeeded unnoticed.
+    The linearizability checker has to allow for that.
     """
     # The client may have retried: the server executed the first attempt, its reply was lost, and the
     # server refused only the retry.

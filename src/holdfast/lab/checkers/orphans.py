@@ -22,7 +22,8 @@ def check(events: Iterable[Event]) -> Verdict:
     verdict = Verdict("orphans")
     holders = Holders()
     asks: dict[Name, Event] = {}
-    lives: dict[tuple[Name, int], Event] = {}  # maps a lock and a token to the event of the acquisition
+    # Maps (lock name, fencing token) to the recorded event in which that lock was acquired.
+    lives: dict[tuple[Name, int], Event] = {}
     for event in events:
         what = event["what"]
         began, _ = holders.follow(event)

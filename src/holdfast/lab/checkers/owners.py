@@ -28,7 +28,9 @@ class Gap(NamedTuple):
 
 
 def check(events: Iterable[Event]) -> Verdict:
-    """Check that no lock had two owners at a time, or gave two owners the same token."""
+    """Check in a test's recorded ``events`` that no lock ever had two holders at once, and that no two holders of a
+    lock got the same fencing token.
+    """
     verdict = Verdict("owners")
     holders, fits = Holders(), capacities({})
     by_token: dict[tuple[Name, int], Event] = {}

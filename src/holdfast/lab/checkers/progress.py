@@ -25,7 +25,9 @@ DISTURBS = ("fault", "killed", "paused")
 
 
 class _Watch:
-    """Measures how long requests for locks wait while no fault is injected."""
+    """A checker that reads a test's recorded events, and reports lock requests that waited longer than ``bound_s``
+    seconds during a period without faults.
+    """
 
     def __init__(self, bound_s: float) -> None:
         self.verdict = Verdict("progress")
@@ -33,8 +35,8 @@ class _Watch:
         self.longest_s = 0.0
         self.open: dict[tuple[str, Name], Event] = {}
         self.calm: Event | None = None
-        # Maps each lock to the time from which further waiting is measured: when it was last acquired or released, or
-        # when waiting time was last added up.
+        # Maps each lock to the last time at which it was acquired, became free, or a process gave up waiting for it.
+        # Only waiting after that time is added to `vain_s` below.
         self.changed: dict[Name, float] = {}
         # Maps each lock to the total number of seconds during which it was free even though a
         # process was waiting for it.
@@ -58,8 +60,8 @@ class _Watch:
         self.calm = None
 
     def changes(self, key: Name, at: float) -> None:
-        """Record that the lock ``key`` was acquired or became free at the time ``at``. This resets the count of seconds
-        that clients have spent requesting it without success.
+        """Record that the lock ``key`` was acquired or became free at the time ``at``. Reset the timer that measures
+        how long clients have been requesting it without success.
         """
         self.changed[key] = at
         self.vain_s.pop(key, None)
@@ -86,11 +88,11 @@ class _Watch:
             )
 
     def answered(self, begin: Event, at: float, *end: Event) -> None:
-        """Report a violation if a lock request or other call in the recorded test waited too long for its answer
-        after all faults had ended.
+        """Check how long a recorded request waited for its answer. Report a violation if it waited too long after all
+        injected faults had ended.
         """
-        # `begin` is the recorded event of the request, and `end` the event of its answer, if there is one. `at` is the
-        # time up to which the request is known to have waited.
+        # `begin` and `end` are the events that record the request and its answer in the test's history. `end` is
+        # omitted if no answer came. The request waited at least until the time `at`.
         if self.calm is None:
             return
         waited_s = at - max(begin["at"], self.calm["at"])
@@ -109,7 +111,9 @@ class _Watch:
 
 
 def check(events: Iterable[Event], bound_s: float = BOUND_S) -> Verdict:
-    """Check that each request for a lock is answered in time while no fault is injected."""
+    """Check, from a test's recorded ``events``, that each request for a lock was answered within ``bound_s`` seconds
+    while no fault was in effect.
+    """
     # Times at which a fault is in effect do not count.
     watch, holders, at = _Watch(bound_s), Holders(), 0.0
     for event in events:

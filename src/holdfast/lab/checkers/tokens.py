@@ -25,11 +25,11 @@ def check(events: Iterable[Event]) -> Verdict:
     verdict = Verdict("tokens")
     holders = Holders()
     fits = capacities({})
-    # `newest[lock][weight]` is the acquisition with the highest fencing token so far, among those that took
-    # `weight` permits of that lock.
+    # `newest[lock][weight]` is the acquisition of `lock` that has the highest fencing token so far. There is a separate
+    # entry for each `weight`, the number of permits that an acquisition takes.
     newest: dict[Name, dict[int, Event]] = {}
-    # Maps the id of each pending lock request to the acquisition of that lock that had the highest fencing
-    # token when the request began.
+    # When a client requests a lock, this remembers the acquisition with the highest fencing token that the lock has had
+    # so far. The key is the id of the request.
     before: dict[Name, Event] = {}
     seen: dict[tuple[Name, int], Event] = {}
     for event in events:

@@ -14,9 +14,10 @@ from .verdict import Verdict
 
 
 def check(events: Iterable[Event]) -> Verdict:
-    """Check that the recorded events fit together.
+    """Check that a test's recorded history is well-formed, and return the verdict.
 
-    No request or operation may use the id of another one, and none may end before it has begun.
+    Each lock request and each operation must have a unique id. One that ends must have a recorded
+    beginning, and must end only once.
     """
     verdict = Verdict("wellformed")
     begun: dict[tuple[str, Name], Event] = {}
@@ -38,8 +39,8 @@ def check(events: Iterable[Event]) -> Verdict:
         elif what in ("lost", "left"):
             over.setdefault(("ask", event["id"]), event)
     for name, event in (over | ended).items():
-        # Report events that end an operation which never began. This is checked only after all events are read, because
-        # the event that grants a partition (``own``) may be recorded before the one that requests it (``ask``).
+        # Report each operation that has an end event but no start event. This can be checked only after all events have
+        # been read, because the grant of a partition may be recorded before the request for it.
         if name not in begun:
             verdict.add("no beginning", f"{event['what']!r} of the id {event['id']!r}, which has no beginning", event)
     missing = [what for what in ("start", "end") if what not in seen]

@@ -72,8 +72,8 @@ class _Counter:
         self.final: Event | None = None
 
     def end(self, end: Event, verdict: Verdict) -> None:
-        """Count ``end``, the recorded outcome of one increment. If an earlier increment produced the same value, add a
-        lost update to ``verdict``.
+        """Count one finished increment of the counter; ``end`` is the event that records its outcome. If an earlier
+        increment produced the same value, report a lost update to ``verdict``.
         """
         if end["what"] in ("refused", "failed"):
             self.surely_not += 1
@@ -186,8 +186,9 @@ class _Set:
 
 
 def _elements(read: Event) -> list[Any]:
-    """Return the elements that a read of a set returned, as hashable values. ``read`` is the event that records
-    this read in a test's history.
+    """Return the elements that a test process saw when it read a shared set, converted to hashable values.
+
+    ``read`` is the entry for that read operation in the test's recorded history.
     """
     value = read.get("value")
     return [freeze(one) for one in value] if isinstance(value, list) else [] if value is None else [freeze(value)]  # pyright: ignore[reportUnknownVariableType]

@@ -27,7 +27,9 @@ CAUSES = {
 
 
 def why(cause: str) -> str:
-    """Return a text that explains why a process no longer holds a lock."""
+    """Return the phrase with which a test report explains why a process stopped holding a lock. ``cause`` is a short
+    code such as "released" or "killed".
+    """
     return CAUSES.get(cause, f"it was {cause}")
 
 
@@ -62,7 +64,9 @@ class WaitSpan(NamedTuple):
 
 
 class HandOver(NamedTuple):
-    """The time that a free lock took to pass to the next process that waited for it."""
+    """One hand-over of a lock in a test: the interval from when it was free with a process waiting,
+    until a process acquired it.
+    """
 
     # `start` is the first moment at which the lock was free while a process was waiting for it.
 
@@ -101,8 +105,10 @@ class ReportFigures:
         return [one.end - one.start for some in self.waited.values() for one in some if one.end < math.inf]
 
     def storm_windows(self) -> tuple[int, list[int]]:
-        """Return the index of a test's first time window with a successful operation, and the number of successful
-        operations in each window from that one until all injected faults were healed.
+        """Return the number of successful operations in each time window of a fault-injection test, as a pair (index of
+        the first window, list of counts).
+
+        The list starts at the first window with a successful operation, and ends when all injected faults were healed.
         """
         first = next((number for number, count in enumerate(self.successes) if count), 0)
         return first, self.successes[first : math.ceil(self.storm_s / WINDOW_S)]
@@ -140,8 +146,9 @@ def figures(events: Sequence[Event]) -> ReportFigures:
 
 
 def _faults(events: Iterable[Event], origin: float, calm: float) -> list[FaultSpan]:
-    """Return the time span of each fault injected during a test, sorted by start time. Times
-    are relative to ``origin``.
+    """Return the start and end time of each fault that a test injected, sorted by start time.
+
+    The faults are found in the test's recorded ``events``. Times are in seconds since ``origin``.
     """
     # A fault without a recorded end lasts until `calm`, the time at which all faults were healed.
     open_: dict[tuple[str, str], float] = {}
@@ -175,8 +182,8 @@ def _follow(events: Sequence[Event], origin: float, found: ReportFigures) -> Non
     """
     holders, fits = Holders(), capacities(events[0])
     asks: dict[Name, Event] = {}
-    # `given` holds the ids of all granted requests, because for a partition the grant may be
-    # recorded before the request.
+    # These are the ids of the lock requests that have been granted so far. They are needed because the grant of a
+    # partition may be recorded before the request for it.
     given = set[Name]()
     free: dict[Name, tuple[float, str]] = {}
     for event in events:
@@ -224,7 +231,8 @@ def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin:
     """Choose up to ``most`` time spans of a fault-injection test for the report to show in detail. Their times
     are relative to ``origin``.
     """
-    # Violations come first, and then the slowest hand-overs of locks, one for each cause.
+    # Choose the violations first. Then add the slowest hand-over of a lock for each way in which a holder can lose it,
+    # such as by a release or by being killed.
     chosen: list[Moment] = []
     for verdict in verdicts:
         for violation in verdict["first"][:2]:

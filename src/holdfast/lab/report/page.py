@@ -84,7 +84,7 @@ def _side_by_side(runs: Sequence[StormRun], found: Sequence[ReportFigures]) -> l
 
 
 def _violations(run: StormRun, promised: bool) -> int:
-    """Return the number of violations that the checkers found in the fault-injection test ``run``."""
+    """Return how many violations of correctness properties were found in the fault-injection test ``run``."""
     # If `promised` is true, count violations of the guarantees that holdfast makes for this test. Otherwise count
     # violations of the properties that are checked but not guaranteed.
     return sum(sum(one["violations"].values()) for one in run.results["verdicts"] if one["promised"] == promised)
@@ -134,7 +134,9 @@ def _share(part: float) -> str:
 
 
 def _availability(found: ReportFigures) -> list[str]:
-    """Return the part of the report about how often operations succeeded while faults were injected."""
+    """Return the HTML for the section of a test report that shows how often operations succeeded
+    while faults were injected.
+    """
     _, windows = found.storm_windows()
     some = sum(count > 0 for count in windows)
     since, still_s = found.standstill()
@@ -188,7 +190,9 @@ def _waits(found: ReportFigures) -> list[str]:
 
 
 def _thing(key: object) -> str:
-    """Return the name under which the report lists the lock ``key``: the key without any ``/N`` partition suffix."""
+    """Return the lock name ``key`` without its partition suffix (``/N``), so that the test report lists all
+    partitions of a set under one name.
+    """
     return str(key).split("/")[0]
 
 

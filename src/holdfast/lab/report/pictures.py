@@ -20,7 +20,9 @@ MOST_ROWS = 12
 
 
 def svg(height: float, label: str, parts: Iterable[str]) -> str:
-    """Return an SVG picture that consists of these parts."""
+    """Wrap the SVG elements ``parts`` in an ``<svg>`` tag of the given height, with ``label`` as its
+    description for screen readers.
+    """
     box = f'viewBox="0 0 {WIDTH} {height:.0f}" role="img" aria-label="{escape(label)}"'
     return f"<svg {box}>{''.join(parts)}</svg>"
 

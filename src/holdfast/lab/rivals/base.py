@@ -29,7 +29,7 @@ class RivalLock(Protocol):
         ...
 
     def lost_at(self) -> float | None:
-        """Return when the lock was reported as lost, or None if it was not."""
+        """Return the time at which the third-party library reported that this lock was lost, or None if it has not."""
         ...
 
     def close(self) -> None:

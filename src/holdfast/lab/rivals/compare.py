@@ -14,7 +14,9 @@ from ..history import Event, of_keys
 
 @dataclass(frozen=True, slots=True)
 class RivalFigures:
-    """What happened to the lock of one library during a test with injected faults."""
+    """The results of a fault-injection test for one of the lock libraries being compared, such as how often two
+    processes held the lock at once.
+    """
 
     turns: int
     two_at_once: int
@@ -81,9 +83,11 @@ def _follow(events: Iterable[Event]) -> _Followed:
 
 
 def _begins(found: _Followed, began: Holding, others: list[Holding]) -> None:
-    """Add the lock acquisition ``began`` to the statistics in ``found``.
+    """Update the statistics in ``found`` for a process that has just acquired a lock; ``began``
+    describes that acquisition.
 
-    ``others`` are the holders that still had the lock at that moment; if there are any, an overlap is counted.
+    ``others`` are the processes that still held the lock at that moment. If there are any, count a
+    case of overlapping holders.
     """
     found.turns += 1
     if (at := found.killed_at.pop(began.key, None)) is not None:

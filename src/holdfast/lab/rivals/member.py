@@ -21,12 +21,14 @@ class RivalMember(StormMember):
     """The state shared by all threads of a worker process, in a fault-injection test of a third-party lock library."""
 
     def connect(self) -> None:
-        """Do nothing. In a test of a third-party lock, each thread opens its own connection
-        when it first needs the lock.
+        """Do nothing, because no shared connection is needed to test a third-party lock. Each thread of the test opens
+        its own connection when it first uses the lock.
         """
 
     def disconnect(self) -> None:
-        """Do nothing, since each thread closes its connection itself."""
+        """Do nothing. This worker process has no shared connection to close, because each of
+        its threads closes its own.
+        """
 
 
 class RivalCounter(Workload):
@@ -60,8 +62,8 @@ class RivalCounter(Workload):
             return
         self.member.write("own", key=KEY, id=id)
         self._count()
-        # When this test runs with holdfast's own lock, the process makes one more write at this point. With another
-        # library's lock, pause for about as long instead, to keep the comparison fair.
+        # The version of this test that uses holdfast's lock makes an extra write at this point. Pause for about as long
+        # as that write takes, so that the comparison with this third-party lock is fair.
         self.member.pause(WORK_S)
         told_at = lock.lost_at()
         self.member.write("lost", at=told_at, key=KEY, id=id, why="released" if told_at is None else "told")

@@ -29,7 +29,7 @@ class AdvisoryRival:
     def release(self) -> bool:
         try:
             return bool(self._connection.execute("SELECT pg_advisory_unlock(%s)", (KEY,)).fetchone()[0])
-        except self._psycopg.OperationalError:  # the lock ended with the connection
+        except self._psycopg.OperationalError:  # the connection was lost, which already released the lock
             return False
 
     def lost_at(self) -> float | None:

@@ -12,7 +12,9 @@ START_S = 10.0
 
 
 class KazooRival(RivalAdapter):
-    """An adapter for the lock of kazoo. It notices when the ZooKeeper session is suspended or lost."""
+    """An adapter that lets tests use the lock of kazoo, a ZooKeeper client library. It treats the lock as lost when the
+    ZooKeeper session is suspended or lost.
+    """
 
     def __init__(self, given: AdapterOptions) -> None:
         kazoo: Any = import_module("kazoo.client")

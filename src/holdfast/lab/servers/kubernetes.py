@@ -88,7 +88,7 @@ class KubernetesServer(ServerProcess):
 
     def answers(self) -> bool:
         try:
-            # This readiness check can take seconds if many clients are waiting.
+            # Kubernetes can take seconds to answer /readyz if many clients are waiting.
             return self.request("GET", "/readyz")[0] == 200
         except (ssl.SSLError, http.client.HTTPException):
             return False
@@ -161,8 +161,10 @@ class KubernetesServer(ServerProcess):
         return f"kubernetes://?kubeconfig={self.kubeconfig(self.new_namespace())}"
 
     def url_by_port(self, port: int) -> str:
-        """Return a URL that connects to ``port``, such as that of a proxy, instead of the server's own port. It uses
-        the most recently created namespace.
+        """Return a ``kubernetes://`` URL that reaches this test server through ``port``, such as the port
+        of a proxy in front of it.
+
+        The URL selects the Kubernetes namespace that was created most recently.
         """
         return f"kubernetes://?kubeconfig={self.kubeconfig(self._newest_namespace, port=port)}"
 

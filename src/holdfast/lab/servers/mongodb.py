@@ -47,7 +47,7 @@ class MongoServer(ServerProcess):
         return [program, *options, "--nounixsocket", *small, *replicas]
 
     def move(self) -> None:
-        """Choose another port for the server, and delete its data."""
+        """Switch this test server to another port, because its port may be in use, and delete its data."""
         super().move()
         shutil.rmtree(self.folder / "data", ignore_errors=True)
         self._forget_client()

@@ -35,7 +35,7 @@ def prepare(*command: str) -> None:
     """Run a setup command, such as ``initdb`` or ``cp``, as the operating system user that the
     PostgreSQL test server runs as.
     """
-    # Ctrl-C at the terminal does not interrupt the command.
+    # Run the command in its own process group, so that Ctrl-C at the terminal does not interrupt it.
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL, process_group=0, **as_user())
 
 
@@ -59,7 +59,7 @@ def new_folder() -> Path:
 
 @functools.cache
 def template() -> Path:
-    """Return a PostgreSQL data folder to copy for each new server."""
+    """Return the path of an initialized PostgreSQL data directory. Each new test server starts from a copy of it."""
     # Copying is faster than creating a database. The folder is created at the first call, and deleted when this process
     # ends.
     program, folder = binary("initdb"), new_folder()
@@ -85,8 +85,8 @@ def _remove(folder: Path, owner: int) -> None:
 class Unprivileged(ServerProcess):
     """A server that refuses to run as root, and so runs as another user in tests."""
 
-    # If the tests run as root, the server runs as the user postgres. The folder `home` belongs to the server's user,
-    # and is deleted when the server is stopped.
+    # If the tests run as root, the server is started as the user "postgres". The attribute `home` is a working
+    # directory that this server's user owns. It is deleted when the server is stopped.
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -211,8 +211,8 @@ class PgBouncer(Unprivileged):
 
     @property
     def bare_url(self) -> str:
-        """The URL of this PgBouncer without the ``listen_url`` option, which gives a direct address of PostgreSQL for
-        LISTEN. Clients that use this URL may therefore receive no notifications.
+        """A URL that connects only through this PgBouncer. It lacks the option ``listen_url``, which lets clients
+        bypass PgBouncer for PostgreSQL's LISTEN, so its clients may receive no notifications.
         """
         return f"postgresql://postgres@127.0.0.1:{self.port}/postgres"
 

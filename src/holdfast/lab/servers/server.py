@@ -25,7 +25,7 @@ class NotInstalled(Unsupported, FileNotFoundError):
     """
 
     def __init__(self, program: str, package: str) -> None:
-        # `package` is the name of a Debian package. Other packages are written as "NAME of REGISTRY",
+        # `package` is either the name of a Debian package, or has the form "NAME of REGISTRY",
         # such as "dynalite of npm".
         where = "it is" if " of " in package else "on Debian and Ubuntu it is"
         super().__init__(f"{program} is not installed: {where} in the package {package}")

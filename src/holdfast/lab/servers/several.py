@@ -67,9 +67,10 @@ class Ensemble(ServerGroup[M]):
     """Several servers that replicate their data and elect a leader, for tests."""
 
     def try_again(self, server: M) -> None:
-        """Handle a ``server`` that failed to start, by raising an error with its log.
+        """Raise `RuntimeError` with the end of the log of ``server``, which has failed to start.
 
-        Despite the method's name, a server that belongs to an ensemble is not started again on another port.
+        The base class restarts such a server on another port. That is not possible in a replicated cluster, where the
+        other servers expect it at its original port.
         """
         # Another port would not help, because the other servers expect this server at its port.
         raise RuntimeError(f"a server of the ensemble did not start: {(server.folder / 'log').read_text()[-2000:]}")

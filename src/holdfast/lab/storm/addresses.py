@@ -70,14 +70,15 @@ def _leads_to_other_servers(url: str) -> bool:
     scheme = url.partition("://")[0]
     if scheme == "mongodb":  # MongoDB clients discover the other members of a replica set by themselves.
         return not re.search(r"[?&]directconnection=true(&|$)", url, re.IGNORECASE)
-    # With Kubernetes, the servers are named in a kubeconfig file. With Consul, the URL names an agent, which forwards
-    # requests to other servers.
+    # These URLs do not list all servers either. A Kubernetes client finds its servers in a kubeconfig file, and a
+    # Consul URL names an agent that forwards requests to other servers.
     return scheme in ("kubernetes", "consul", "consuls") or scheme.endswith(("+sentinel", "+cluster", "+srv"))
 
 
 def _names_its_hosts(url: str) -> bool:
-    """Return whether the hosts in the host part of ``url`` are the only servers that a client connects to, and the
-    connections do not use TLS.
+    """Return whether a test can put proxies in front of the servers in ``url`` by replacing its host names.
+
+    That works only if the client connects to no servers other than those hosts, and does not use TLS.
     """
     scheme, _, rest = url.partition("://")
     if scheme in POSTGRES_SCHEMES:

@@ -25,7 +25,7 @@ PATIENCE_S = 60.0
 
 
 class Interrupted(Exception):
-    """Raised when the user ends the test."""
+    """Raised when the user interrupts a fault-injection test, for example with Ctrl-C."""
 
 
 class MemberProcess:
@@ -91,7 +91,7 @@ class MemberProcess:
 
 
 class StormCrew:
-    """Starts and ends the processes that use locks in a test."""
+    """The worker processes of a fault-injection test, with methods to start and end them."""
 
     def __init__(self, target: StormTarget, options: dict[str, Any], folder: Path, check: Callable[[], None]) -> None:
         self.target, self.options, self.folder = target, options, folder
@@ -146,7 +146,7 @@ class StormCrew:
             time.sleep(0.05)
 
     def errors(self) -> str:
-        """Return the last errors that the processes have printed."""
+        """Return the last 2,000 characters that the test's processes have written to stderr."""
         return (self.folder / "stderr").read_text()[-2000:]
 
     def close(self) -> None:

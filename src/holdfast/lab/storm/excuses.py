@@ -58,11 +58,12 @@ def _run_out(events: list[Event]) -> Iterator[Event]:
 def surely_waited(
     claim: ClaimView, capacity: int, before: Iterable[ClaimView], after: Iterable[ClaimView], *, fair: bool
 ) -> bool:
-    """Return whether ``claim``, an entry that a test evicted from a lock's queue, was certainly still waiting
-    rather than holding the lock.
+    """Return whether the lock request ``claim`` was certainly still waiting, and not holding the lock, when a test
+    removed it from the lock's queue.
     """
-    # `before` and `after` are the entries of the lock's queue before and after `claim` was removed. In a fair (FIFO)
-    # queue, any earlier request can block `claim`; otherwise only a request that was granted can.
+    # `before` and `after` are snapshots of the lock's queue, taken before and after `claim` was evicted. Add up the
+    # permits of the entries that blocked `claim` in both snapshots. In a fair (FIFO) queue, every earlier entry blocks
+    # it; otherwise only entries that hold the lock do.
     ahead = itertools.takewhile(lambda one: one.id != claim.id, before) if fair else before
     still = {one.id for one in after if fair or one.admitted}
     return sum(one.weight for one in ahead if one.id in still and (fair or one.admitted)) + claim.weight > capacity
@@ -123,18 +124,20 @@ def _drops(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
 
 
 def _opened(events: list[Event]) -> set[Name]:
-    """Return the keys of all stored values that some process tried to open for writing, according
-    to a test's recorded events.
+    """Return the keys of all stored values for which the test history ``events`` records an "open" call, that is, a
+    request for permission to write.
     """
     return {event["key"] for event in events if event["what"] == "call" and event["op"] == "open"}
 
 
 def _in_epochs(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
-    """Yield a test's recorded ``events``, giving each counter and set a new name whenever the servers lost their data.
-    ``flushes`` are the events that record these losses.
+    """Yield a test's recorded ``events``, with the counters and sets that the test uses renamed after each
+    loss of the servers' data.
+
+    ``flushes`` are the events that record these data losses.
     """
-    # Counters and sets start out empty again after the servers lose their data. Renaming them makes the checkers expect
-    # that, since they treat each new name as a new, empty object.
+    # When the servers lose their data, the test's counters and sets become empty. The consistency checkers treat a new
+    # name as a new, empty object, so renaming keeps them from reporting that loss as a violation.
     opened = _opened(events)
     ends = {event["id"]: event for event in events if event["what"] in OUTCOMES}
     overlap: set[Name] = set()
@@ -152,8 +155,9 @@ def _in_epochs(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
             if first == last:
                 yield {**event, "key": f"{key} ({first})"}
             else:
-                # The operation overlaps a loss of the servers' data and may have taken effect before or after it, so
-                # emit it once for each possibility.
+                # The servers lost their data while this operation was running, so it may have taken effect before or
+                # after the loss. Each period between losses is checked as a separate key, so emit the operation once
+                # for each period that it overlaps.
                 overlap.add(event["id"])
                 for number in range(first, last + 1):
                     yield {**event, "key": f"{key} ({number})", "id": f"{event['id']} ({number})"}

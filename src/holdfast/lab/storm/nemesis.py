@@ -117,9 +117,11 @@ class Nemesis:
         self._later.append((now() + delay_s, member.name, step))
 
     def _let_recover(self, member: MemberProcess) -> None:
-        """Inject no faults into a process until it has had time to renew its leases."""
-        # If the process were killed too soon after its last fault, it would have no chance to
-        # record which locks it lost.
+        """Exempt the test process ``member`` from further faults until it has had time to renew its leases, or to
+        notice that it has lost them.
+        """
+        # A process needs time after a fault to notice and record which locks it has lost. Killing it
+        # too soon would prevent that.
         self._recovers_until[member.name] = now() + self.crew.target.expiry_s
 
     def _has_recovered(self, member: MemberProcess) -> bool:
@@ -223,7 +225,9 @@ class Nemesis:
     # The following faults affect the lock servers or their data, rather than a single client process.
 
     def _evict(self) -> None:
-        """Inject an eviction: forcibly remove the holders, one waiter, or all clients of a randomly chosen lock."""
+        """Inject a fault by forcibly removing clients from a randomly chosen lock: its holders, one of
+        its waiters, or all of them.
+        """
         key, whom, at = self.chance.choice(self.keys), self.chance.choice(EVICTED), now()
         kind, _colon, name = key.partition(":")
         chosen: list[FoundClaim] = []

@@ -32,8 +32,8 @@ PR_SET_PDEATHSIG = 1
 
 
 def run(member: StormMember, workloads: Sequence[Workload]) -> None:
-    """Run each workload of a fault-injection test in a thread of its own, and carry out
-    the commands read from stdin.
+    """Run a worker process of a fault-injection test. Start a thread for each of the ``workloads``, then execute the
+    control commands that arrive on stdin.
     """
     threads = [threading.Thread(target=_repeat, args=(member, workload), daemon=True) for workload in workloads]
     for thread in threads:

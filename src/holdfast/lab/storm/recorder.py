@@ -32,16 +32,16 @@ INTERNAL_KINDS = ("assign", "partitions")
 class Recorder:
     """Records when one client requests, holds and loses locks."""
 
-    # The client calls this object with each event. The client must not request a lock again before its first request
-    # for this lock has ended.
+    # This object is installed as a client's hook, and is called with each lease event. It tracks only one request per
+    # lock, so the client must not request a lock again until its previous request for that lock has ended.
 
     def __init__(self, write: Writer) -> None:
         self.write = write
         self.session: Session | None = None
         # For each lock that is being acquired, this maps its key to the id under which the request was recorded.
         self._asks: dict[str, str] = {}
-        # This has one item for each held lock. The key is the id of this client's entry in the lock's queue. The value
-        # is the id under which the request was recorded, and the state of that entry.
+        # This tracks the locks that the client holds. It maps the id of the client's entry in a lock's queue to a pair:
+        # the request's id in the test's history, and the entry's state.
         self._held: dict[str, tuple[str, ClaimState]] = {}
         self._numbers = itertools.count(1)
 
@@ -83,8 +83,8 @@ class Recorder:
         self._record_lost(claim_state_of(self.session, lease).claim.id, "released")
 
     def releasing_key(self, key: str) -> None:
-        """Record in the test's history that this client no longer holds the partition with the address ``key``. Call
-        this just before the partition is given up.
+        """Record in the test's history that this client is releasing its lock on the partition ``key``. Call this just
+        before the actual release.
         """
         for claim_id, (_, claim_state) in list(self._held.items()):
             if claim_state.turnstile.address == key:
@@ -113,7 +113,9 @@ class Recorder:
         if claim_state is None or at >= claim_state.deadline:  # the lease is over already
             self.gave_up(key, "over")
             return
-        if key not in self._asks:  # a partition is assigned without being requested, so record a request now
+        if key not in self._asks:
+            # Each `own` event needs a matching request in the history. The lock of a partition is assigned rather than
+            # requested, so record a request for it now.
             self.ask(key)
         id = self._asks.pop(key)
         self._held[event.claim.id] = id, claim_state

@@ -101,8 +101,8 @@ def workload_types(plan: StormPlan) -> list[type[Workload]]:
 def run(
     plan: StormPlan, target: StormTarget, folder: Path, check: Callable[[], None], say: Callable[[str], None]
 ) -> StormOutcome:
-    """Run one fault-injection test (a "storm"), in which several processes use locks on the servers
-    ``target`` as ``plan`` describes.
+    """Run one fault-injection test: start several processes that use locks on the servers ``target``, inject the faults
+    that ``plan`` specifies, and check the recorded results.
     """
     # The test's results are returned, and also written to `folder`. The callback `check` is called frequently, and may
     # raise an exception to abort the test and end all its processes. The callback `say` shows a message to the user.
@@ -179,7 +179,9 @@ def _finish_calmly(crew: StormCrew, target: StormTarget, say: Callable[[str], No
 def _record_final_state(
     crew: StormCrew, client: Client, target: StormTarget, kinds: Sequence[type[Workload]], options: dict[str, Any]
 ) -> None:
-    """Record which locks are still held after a test, and which values are stored."""
+    """Add the final state to the history of a fault-injection test: which locks are still held, and which values the
+    workloads (``kinds``) have left on the server.
+    """
     # First wait until the locks of killed processes have expired.
     until = now() + 1.5 * target.expiry_s + 5
     while (status := _claims(client)) and now() < until:

@@ -117,8 +117,10 @@ def _direct_url(server: Any, ttl_s: float) -> str:
 
 
 def _session_url(server: Any, ttl_s: float) -> str:
-    """Return the URL of ``server`` with the option ``ttl_s`` added. This is for servers whose leases end with the
-    client's session, where the option sets the session's length.
+    """Return the URL of ``server`` with the lease length ``ttl_s`` added as an option.
+
+    This is for servers such as ZooKeeper, where a lease lasts as long as the client's session. Its length must
+    therefore be set when connecting.
     """
     return f"{server.url}?ttl_s={ttl_s:g}"
 
@@ -136,14 +138,16 @@ def _etcd_expiry_s(ttl_s: float) -> float:
     """Return the longest time, in seconds, for which etcd keeps the locks of a dead process whose
     leases last ``ttl_s`` seconds.
     """
-    # holdfast asks etcd for a lease of 1.25 times `ttl_s`, rounded up to whole seconds, and etcd may
-    # expire it up to 0.5 s late.
+    # holdfast asks etcd for a lease of 1.25 times `ttl_s`. Rounding that up to whole seconds adds up to 1 s, and etcd
+    # may expire the lease up to 0.5 s late.
     return 1.25 * ttl_s + 1.5
 
 
 def _session_expiry_s(ttl_s: float) -> float:
-    """Return how long ZooKeeper keeps the locks of a dead process at most, in seconds."""
-    # The session lasts 1.5 * ttl_s + 1.5 seconds, and ends up to 0.5 s late.
+    """Return the longest time, in seconds, for which ZooKeeper keeps the locks of a dead process whose
+    lease length was ``ttl_s``.
+    """
+    # holdfast's session timeout is 1.5 * ttl_s + 1.5 seconds, and ZooKeeper may expire a session up to 0.5 s late.
     return 1.5 * ttl_s + 2.0
 
 

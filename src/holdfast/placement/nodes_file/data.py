@@ -42,7 +42,8 @@ def read_data(text: NamedText, data: object, *, exact: bool = False) -> Describe
             hint = ": put the names into a table [nodes]" if is_map else _hint(fields)
             text.wrong(None, f'there is no list or table "nodes"{hint}')
         if fields and all(field_name(field) in FIELDS for field in fields):
-            data = [fields]  # All keys of the mapping are names of node fields, so it describes a single node.
+            # The mapping has only keys such as "name" or "weight", so it describes one node rather than several.
+            data = [fields]
     _add_all(nodes, data, None)
     return nodes.described()
 
@@ -54,7 +55,8 @@ def as_map(data: object) -> dict[str, Any] | None:
 
 def _is_map_of_nodes(fields: dict[str, Any]) -> bool:
     if "points" in fields or [*fields.values()] == [None]:
-        # These are not nodes: "points" is an option, and a single key without a value is an empty list.
+        # This dict does not map node names to their settings. Either it holds options ("points" is one), or it is a
+        # single key without a value, which stands for an empty list.
         return False
     if all(field_name(field) in FIELDS for field in fields) or all(map(_is_url, fields.values())):
         return True

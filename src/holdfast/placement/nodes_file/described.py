@@ -77,7 +77,10 @@ class NodeList:
         weight_at: Position = None,
         zone_at: Position = None,
     ) -> None:
-        """Add a server to the list, with its weight and its zone."""
+        """Validate a server (node) that was read from a file, and add it to this list with its ``weight`` and ``zone``.
+
+        ``at`` is the position of its name in the file, for error messages.
+        """
         # `weight` is None if the file leaves this node's weight blank. That is valid only if no
         # node in the file has a weight.
         text = self.text
@@ -135,9 +138,11 @@ class NodeList:
             self.text.wrong(at, f"{first!r} looks like the heading of the list: {hint}")
 
     def described(self, options: dict[str, Any] | None = None, at: Position = None) -> DescribedNodes:
-        """Return the servers that were read from a nodes file, together with the file's ``options``.
+        """Finish reading a file that lists servers: return the servers that were found, together
+        with the file's ``options``.
 
-        Raise `Misuse` if there are no servers; the message points to the position ``at`` in the file.
+        Raise `Misuse` if there are none, with a message that points to the position ``at`` in the file. Also raise it
+        if some servers have a weight and others have left it blank.
         """
         if not self.nodes:
             self.text.wrong(at, "there are no nodes")
@@ -159,7 +164,8 @@ def describe_template(name: str) -> str:
 def _is_heading(first: str, others: list[str]) -> bool:
     """Return whether ``first``, the first line of a list of node names, is a heading rather than a node.
 
-    It is if it is a common column title, or a word such as ``Production`` while the ``others`` look like ``db-1``.
+    A common column title counts as a heading. So does a plain word such as ``Production``, if all the remaining lines
+    (``others``) look like host names, such as ``db-1``.
     """
     if first.casefold() in HEADINGS:
         return True

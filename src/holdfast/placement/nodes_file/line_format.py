@@ -52,7 +52,8 @@ def read_names(text: NamedText, *, exact: bool = True) -> DescribedNodes:
 
 def read_lines(text: NamedText) -> DescribedNodes:
     """Parse a file with the name of one server on each line. ``#`` begins a comment."""
-    # A line is `NAME weight=2 zone=eu-1`, with spaces or commas, or has one of the forms that `split_weight` reads.
+    # A line looks like `NAME weight=2 zone=eu-1`, with the parts separated by spaces or commas. Short forms such as
+    # `NAME=2` are accepted too; see `split_weight`.
     is_one_line = "\n" not in text.text.strip() and "#" not in text.text
     if "," in text.text and is_one_line and not _WITH_OPTIONS.fullmatch(text.text.strip()):
         numbers = [NUMBER.fullmatch(part.strip()) is not None for part in text.text.strip().strip(",").split(",")]

@@ -35,10 +35,11 @@ Source = str | os.PathLike[str]
 
 
 def load(given: Source | Sequence[Source], **options: Any) -> Placement:
-    """Create a placement from a file that lists nodes (servers), or from a list of names such as ``a,b,c``.
+    """Create a `Placement` (a mapping of keys to servers) from a file that lists the servers, or from a list
+    of names such as ``a,b,c``.
 
-    ``options`` override the options in the file. Raises `Misuse` if the file cannot be read or has a mistake, and
-    `Unsupported` for features that the algorithm lacks.
+    ``options`` override the options in the file. Raises `Misuse` if the file cannot be read or is invalid, and
+    `Unsupported` if it asks for a feature that the chosen hashing algorithm lacks.
     """
     wanted = {name: value for name, value in options.items() if value is not None}
     sources = [given] if isinstance(given, str | os.PathLike) else list(given)

@@ -23,10 +23,10 @@ def field_name(written: str) -> str:
 def add_record(
     nodes: NodeList, record: Mapping[str, object], at: Position, find_field: Callable[[str], Position]
 ) -> None:
-    """Add the server that ``record`` describes to ``nodes``. The record is one item with named fields from a file that
-    lists servers, such as a table row or a JSON object.
+    """Validate one record from a file that lists servers, and add the server that it describes to ``nodes``.
 
-    ``at`` is its position in the file, and ``find_field`` returns the position of a field, for error messages.
+    ``record`` maps field names to values, as in a table row or a JSON object. For error messages, ``at`` is the
+    record's position in the file, and ``find_field`` returns the position of one of its fields.
     """
     fields: dict[str, object] = {}
     for written, value in record.items():
@@ -52,7 +52,10 @@ def add_record(
 
 
 def _with_port(text: NamedText, host: str, port: object, at: Position) -> str:
-    """Return ``HOST:PORT``, with brackets around an IPv6 address."""
+    """Join ``host`` and ``port`` as ``HOST:PORT``, with brackets around an IPv6 address.
+
+    If either is invalid, raise `Misuse` with a message that points to the position ``at`` in the file ``text``.
+    """
     number = re.fullmatch(r"(\d{1,5})(\.0+)?", str(port))  # spreadsheets may save a port as 6379.0
     if number is None:
         text.wrong(at, f"the port of node {host!r} must be a whole number, not {shown(port)}")

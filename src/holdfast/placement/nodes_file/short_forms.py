@@ -25,8 +25,8 @@ def split_weight(text: str) -> tuple[str, str | None]:
         return found[4] or found[1], found[2]
     if found := _MEMCACHED.fullmatch(text):
         return found[1], found[2]
-    # Do not parse a URL as NAME=WEIGHT. An "=" in such a text is part of the URL's query
-    # string, or of the form NAME=URL.
+    # Try the form NAME=WEIGHT only if the text contains no URL. If it does contain one, an "=" belongs to the URL's
+    # query string, or separates a name from the URL.
     if "://" not in text and (found := _EQUALS.fullmatch(text)):
         return found[1], found[2]
     return text, None

@@ -54,8 +54,9 @@ def find_header(text: NamedText) -> Header | None:
                 continue
             cells = [field_name(cell) for cell in _cells(line, separator)]
             known = [cell for cell in cells if cell in FIELDS]
-            # A line that is split at spaces or at an unusual separator may be a title or a node, so accept it as the
-            # header only if every word is a known column name.
+            # With a usual separator such as a comma, one known column name is enough to identify the header.
+            # With spaces or an unusual separator, the line could be a title or a data row, so every word
+            # must be a known column name.
             if known and len(cells) > 1 and (separator in SEPARATORS or len(known) == len(cells)):
                 return Header(at, separator)
         at += len(line) + 1
@@ -63,7 +64,9 @@ def find_header(text: NamedText) -> Header | None:
 
 
 def read_table(text: NamedText, header: Header) -> DescribedNodes:
-    """Parse a table of servers, whose header names the columns."""
+    """Parse ``text`` as a table, such as a CSV file, with one server per row, and return the servers. ``header`` gives
+    the position of the header row and the column separator.
+    """
     nodes = NodeList(text)
     rows = _rows(text, header)
     _, names = next(rows)
@@ -105,8 +108,9 @@ def _check_above(text: NamedText, header: Header, columns: int) -> None:
     at = 0
     for line in above:
         filled = [cell for cell in _cells(line, header.separator) if cell.strip()]
-        # In a table with one column, a title looks just like a node's name. There, a line counts as a title only if it
-        # starts with a capital letter and an empty row precedes the header.
+        # If the table has only one column, a title above it looks just like a row with a node's name. So in
+        # that case, a line is taken for a title only if it starts with a capital letter and there is an empty
+        # row just above the header.
         is_title = line.startswith(("#", "sep=")) or (columns == 1 and is_apart and line.lstrip('"')[:1].isupper())
         if len(filled) == columns and not is_title:
             text.wrong(at, "this row is above the header of the table: remove it, or put it below if it is a node")

@@ -55,8 +55,8 @@ class PlannedChange(NamedTuple):
 class StoreAdmin:
     """The administration of a store: its creation, its status, repairs, and changes of its servers."""
 
-    # The list of nodes is read through `client`, or is given as `map` if it never changes. Use an instance in one
-    # thread at a time.
+    # Pass either `client`, through which the store's list of nodes is loaded, or `map`, a fixed list of nodes. An
+    # instance must be used by only one thread at a time.
 
     def __init__(self, client: Client | None, name: str, *, map: StoreMap | None = None) -> None:
         self._client, self._name, self._map = client, name, map
@@ -127,7 +127,7 @@ class StoreAdmin:
 
     @property
     def map(self) -> StoreMap:
-        """The list of the store's servers, which also says which of them keep a key."""
+        """The store's current `StoreMap`, which lists its servers and says which of them keep each key."""
         if self._client is None:
             assert self._map is not None
             return self._map
@@ -225,8 +225,8 @@ class StoreAdmin:
         takes more than ``timeout_s`` seconds.
 
         Call this between the restarts of two servers. It waits until all servers answer and have all their data, and
-        copies missing data to them. ``told`` is a progress callback: it gets a mapping from each server that is not
-        ready to the reason, whenever that changes.
+        copies missing data to them. ``told`` is a progress callback. It receives a dict of the servers that are not
+        ready, each with the reason, whenever these change.
         """
 
         def kinds(unready: Mapping[str, str]) -> dict[str, str]:
@@ -266,8 +266,10 @@ class StoreAdmin:
     def repair(self, *, accept_lost: bool = False) -> int:
         """Compare the replicas on the store's servers, and copy missing data to the servers that lack it.
 
-        Return the number of key partitions whose replicas differed. With ``accept_lost``, a server whose lost data
-        too few other servers can supply returns to service without it. Acknowledged writes may then be lost.
+        Return the number of key partitions whose replicas differed.
+
+        A server that has lost its data normally stays out of service until enough other servers are available to
+        restore it. With ``accept_lost``, it returns to service anyway, and acknowledged writes may be lost.
         """
         map = self.map
         with self._connect(map) as access:

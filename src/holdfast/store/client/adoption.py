@@ -26,8 +26,8 @@ async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
     """Prepare to take over an existing store: return a copy of ``map`` (its list of nodes) with the store ID and the
     epoch (version of the list) that are recorded on the nodes.
     """
-    # Raises `Misuse` if the nodes belong to different stores, or if a node holds keys that it should not have according
-    # to `map`. Raises `Unavailable` if too few nodes answer.
+    # This function raises `Misuse` if the nodes belong to different stores, or if a node holds keys that `map` does not
+    # assign to it. It raises `Unavailable` if too few nodes answer.
     replies, silent = await access.execute(probe_all(map, settings=False))
     if len(silent) >= map.write:
         raise Unavailable("; ".join(str(error) for error in silent.values()))

@@ -65,7 +65,9 @@ class AsyncRunningStore(StoreClientState):
         self._tasks.append(asyncio.create_task(run, name=f"holdfast-store-{what}"))
 
     def _subscribe(self) -> None:
-        """Ask all Redis servers of the store to report written keys, so that cached values can be deleted."""
+        """Subscribe to invalidation messages from all Redis servers of the store, so that a locally cached value is
+        dropped when its key is written.
+        """
         if self.cache is not None and self.servers.targets:
             from ..transport.invalidation import AsyncInvalidationSubscriber
 
@@ -82,8 +84,9 @@ class AsyncRunningStore(StoreClientState):
         return await self.link.run(operation(until, *args), until)
 
     async def run_alone(self, operation: Callable[..., Operation[T]], key: Key, *args: Any) -> T:
-        """Run ``operation``, a read-modify-write of ``key``, once the other tasks of this event loop have finished
-        their updates of the same key.
+        """Run ``operation``, a read-modify-write of ``key``, and return its result.
+
+        If other tasks of this event loop are updating the same key, wait for them first.
         """
         # Concurrent updates of the same key would conflict and have to be retried, so the tasks of
         # this event loop take turns.
@@ -113,8 +116,10 @@ class AsyncRunningStore(StoreClientState):
         self._subscribe()
 
     async def _newer_map(self, epoch: int) -> StoreMap:
-        """Return the list of the store's servers, after trying to reload it if this client's
-        version is older than ``epoch``, the version that one of the servers has reported.
+        """Return this client's list of the store's servers, after reloading it if it is outdated.
+
+        It is outdated if its version is lower than ``epoch``, a version that a server has reported. If reloading
+        fails, the old list is returned.
         """
         if self.map.epoch < epoch:
             try:

@@ -198,8 +198,10 @@ class ShardedStore(StoreBase):
         return self._scan(prefix_of(prefix))
 
     def _open_for_scan(self) -> bulk.BulkAccess:
-        """Return the store's connections for a pass through all keys. With the option ``fail_fast``, first raise
-        `Unavailable` if too few nodes answer, because the pass would wait for each of those nodes in turn.
+        """Return the store's connections, for a scan of all keys.
+
+        With the option ``fail_fast``, first check that enough nodes answer, and raise `Unavailable` if not. The scan
+        would otherwise wait for each unreachable node in turn.
         """
         running = self._running or self._open()
         if running.options.fail_fast:

@@ -246,8 +246,11 @@ async def _copy_in(store: BulkAccess, copies: Sequence[tuple[bytes, bytes | None
 async def delete_copies(
     store: BulkAccess, prefix: bytes, gone: Callable[[Sequence[bytes]], Sequence[bytes]], *, dry: bool
 ) -> int:
-    """Delete the keys that were imported from a Redis server and no longer exist there, and
-    return how many were deleted.
+    """Delete the keys that ``store`` imported from a Redis server and that have since disappeared from that server.
+    Return how many were deleted.
+
+    Only keys that start with ``prefix`` are considered. The function ``gone`` takes a batch of keys and returns
+    those that have disappeared.
     """
     # `gone` takes a batch of keys, and returns those that the source Redis server no longer has. Values that the
     # store's own clients have written are kept. With `dry`, keys are counted but not deleted.

@@ -38,11 +38,11 @@ _retry_at: weakref.WeakKeyDictionary[Client | AsyncClient, float] = weakref.Weak
 
 
 def _first_wait_s(client: Client | AsyncClient, wait_s: float) -> float | None:
-    """Return the timeout in seconds for the first attempt to acquire the lock that lets only one process compute a
-    value missing from the store.
+    """Return the timeout in seconds for the first attempt to acquire a fill lock, which lets only one process compute a
+    value that is missing from the store.
 
-    If the lock server has recently failed to answer, return None, which means to go on without the lock. When it is
-    time to try that server again, return 0.
+    If the lock server has recently failed to answer, return None: the caller should go on without the lock. Once a
+    retry of that server is due, return 0, for a single attempt without waiting.
     """
     retry_at = _retry_at.get(client)
     if retry_at is None:
@@ -70,15 +70,18 @@ class _Wait:
         self.timeout_s = first_wait_s
 
     def goes_on(self, queue: Snapshot) -> bool:
-        """Return whether to keep waiting for another process that is computing the same missing value. This is called
-        each time that an attempt to acquire the lock for that value times out.
+        """Return whether to keep waiting for another process to compute a value that is missing from the store,
+        rather than compute it here.
+
+        That process holds a lock while it computes. This method is called each time that an attempt to
+        acquire that lock times out.
         """
         # `queue` is a snapshot of that lock's holders and waiters, and so shows which process
         # is computing the value now.
         now = monotonic()
         if now < self._began + self.timeout_s / 2:
-            # Acquiring the lock fails this long before its timeout only if the caller already holds it, in which
-            # case waiting would deadlock.
+            # The attempt to acquire the lock failed before even half of its timeout had passed. That happens only if
+            # the caller already holds the lock, so waiting any longer would deadlock.
             return False
         holder = max((claim.token for claim in queue.admitted), default=self._holder)
         if now >= self._until or self._holder not in (None, holder):

@@ -56,13 +56,14 @@ def import_redis(
     dry_run: bool = False,
     told: Callable[[ImportProgress], object] = lambda progress: None,
 ) -> ImportReport:
-    """Copy all string keys of a Redis server into a store, with their expiry times. Values that the store's clients
-    have written are kept, unless ``replace`` is set.
+    """Copy all string keys of the Redis server ``source`` into the key-value store ``store``, with their expiry times.
 
-    After the first pass, all keys are read again and changes are copied, until a pass finds none or the limit on passes
-    is reached. An interrupted import can be started again, and then copies only what is missing. With ``delete``, also
-    delete keys that an earlier import wrote and that the Redis server no longer has. With ``dry_run``, nothing is
-    written, and all keys are read once. ``told`` is a callback that receives the progress.
+    The import makes repeated passes over all keys, until a pass finds no more changes or the limit on passes is
+    reached. If it is interrupted, you can start it again, and it copies only what is missing.
+
+    Values that the store's own clients have written are not overwritten, unless ``replace`` is set. With ``delete``,
+    keys from an earlier import are deleted if the Redis server no longer has them. With ``dry_run``, there is only one
+    pass, and nothing is written. ``told`` is a callback that receives progress reports.
     """
     first, done = None, Restored()
     left_out: dict[str, tuple[int, list[bytes]]] = {}

@@ -81,7 +81,8 @@ def _make(
 
 
 _stores: weakref.WeakSet[StoreBase] = weakref.WeakSet()
-# A forked child must not delete its parent's stores, because that would close sockets which the parent uses.
+# In a forked child, this list keeps the parent's store objects from being garbage-collected, which would close sockets
+# that the parent still uses.
 _inherited: list[RunningStore] = []
 
 

@@ -44,10 +44,14 @@ class NodeTime:
         return abs(self._wall() - self._steady() - self._set_at) > TOLERANCE_S
 
     def learn(self, times_ms: Mapping[str, int], took_s: float, nodes: Collection[str]) -> None:
-        """Compare this machine's clock with the times that the store's servers have just reported."""
-        # `times_ms` has the time that each server reported, and `took_s` is how long the request took. Servers
-        # that are no longer in `nodes` are ignored. The median of the clocks is used, so that one wrong clock
-        # among several does no harm.
+        """Update the estimate of how far the clocks of the store's servers are ahead of this machine's clock.
+
+        ``times_ms`` maps servers to the times that they have just reported, in a request that took ``took_s`` seconds.
+        Only the servers in ``nodes`` count.
+        """
+        # `times_ms` maps each server to the time that it reported, and `took_s` is how long the request took. `nodes`
+        # lists the store's current servers; any others are ignored. The servers' time is estimated as the median of
+        # their clocks, so that a single wrong clock does no harm.
         steady_s = self._steady()
         self._set_at = own_s = self._wall() - steady_s
         told = {name: time_ms / 1000 - (steady_s - took_s) for name, time_ms in times_ms.items()}

@@ -19,10 +19,10 @@ from .running import RunningStore
 
 
 class CheckedServer(NamedTuple):
-    """Facts about a server at a store node's new URL, collected while verifying that it has that node's data.
+    """The result of checking the server behind a new URL, when the URL of one of a store's nodes is changed.
 
-    ``marker`` is the status record stored on the server. ``moved`` says whether the node's address has changed, and
-    ``restarted`` whether the server has restarted since that record was written.
+    ``marker`` is the status record stored on that server. ``moved`` says whether the node's address has changed, and
+    ``restarted`` whether the server has restarted since the record was written.
     """
 
     marker: NodeMarker
@@ -63,9 +63,9 @@ async def adopt_servers(access: RunningStore, map: StoreMap, checked: Mapping[st
     ``checked`` describes the servers that were found at the new URLs. Those that may have missed
     writes are marked for repair.
     """
-    # An empty write tells each server the new version (epoch) of the server list, from which other clients learn that
-    # the list has changed. A server whose data was copied to a new address while clients were writing may lack some
-    # writes, so it is marked as behind.
+    # Send each server an empty write, which carries the new version number of the server list. Other clients then learn
+    # from the servers that the list has changed. After that, mark servers that have moved for repair: their data may
+    # have been copied to the new address while clients were still writing.
     access.use_map(map)
     await access.execute(send_all({name: [WriteRecords(map.origin, [])] for name in map.servers}))
     for name, server in checked.items():

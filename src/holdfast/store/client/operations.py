@@ -32,7 +32,7 @@ KeepTtl = Literal["keep"]
 
 
 class Version(NamedTuple):
-    """The version of a value, for use with `cas`. Its parts have no meaning for users."""
+    """The version of a stored value, to be passed to `cas` (compare-and-set). Treat its fields as opaque."""
 
     token: int
     counter: int
@@ -53,9 +53,9 @@ class Entry(NamedTuple):
 class StoreOperations:
     """The operations of a store, such as `get` and `set`, with checks of their arguments."""
 
-    # In all methods, `until` is the operation's deadline on the monotonic clock. If `spread` is true, reads favour the
-    # replicas that answer fastest; otherwise a key is always read from the same replicas. `own_s` converts a server
-    # timestamp in milliseconds to seconds on this machine's clock.
+    # In all methods, `until` is the operation's deadline on the monotonic clock. If the constructor's argument `spread`
+    # is true, reads favour the fastest replicas; otherwise a key is always read from the same ones. Its argument
+    # `own_s` is a function that converts a server's time in milliseconds to this machine's time in seconds.
 
     def __init__(
         self,
@@ -111,7 +111,10 @@ class StoreOperations:
         return self._registers.check_quorums(until)
 
     def set(self, until: float, key: Key, value: bytes, ttl_s: float | None) -> Operation[WriteStamp]:
-        """Write the value of a key."""
+        """Return an operation that stores ``value`` under ``key``, and whose result is the value's new version.
+
+        The value expires after ``ttl_s`` seconds, or never if that is None. ``until`` is the operation's deadline.
+        """
         return self._registers.set(self._item(key, value, ttl_s), until)
 
     def delete(self, until: float, key: Key) -> Operation[WriteStamp]:
@@ -267,7 +270,7 @@ class CachedOperations(StoreOperations):
         return {key: value for key, value in found.items() if value is not None}
 
     def set(self, until: float, key: Key, value: bytes, ttl_s: float | None) -> Operation[WriteStamp]:
-        """Write the value of a key."""
+        """Write ``value`` under ``key`` in the store, and then remove the key from this process's local cache."""
         return self._then_drop((key,), super().set(until, key, value, ttl_s))
 
     def delete(self, until: float, key: Key) -> Operation[WriteStamp]:

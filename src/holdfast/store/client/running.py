@@ -92,7 +92,9 @@ class RunningStore(StoreClientState):
         self._threads.append(thread)
 
     def _subscribe(self) -> None:
-        """Ask all Redis servers of the store to report written keys, so that cached values can be deleted."""
+        """Subscribe to the store's Redis servers for notifications of changed keys, so that stale values can be removed
+        from this process's cache.
+        """
         if self.cache is not None and self.servers.targets:
             from ..transport.invalidation import InvalidationSubscriber
 

@@ -67,8 +67,8 @@ class KeyScan:
         # Each pair has a node that still has to be scanned, and the partitions whose keys are to be read from it.
         self._reads: list[tuple[str, set[int]]] = []
         self._cursor = 0
-        # The replicas of these keys disagreed. The keys have been handled already, so the scan skips
-        # them on the remaining nodes.
+        # These are the keys whose replicas disagreed, and which the scan has already resolved. It skips them when it
+        # finds them again on other nodes.
         self._decided: set[RecordKey] = set()
         self._plan(range(self._map.partitions))
 
@@ -103,10 +103,11 @@ class KeyScan:
         return KeyPage(self._listed(found, later))
 
     def _listed(self, found: Mapping[RecordKey, Record], later: Mapping[RecordKey, list[Record]]) -> list[RecordKey]:
-        """Return the keys that a scan should report from ``found``, one page of records read from one node.
+        """Return the keys that a scan of the whole store should report from ``found``, a page of records read from one
+        server. Deleted and expired keys are left out.
 
-        Keys without a current value are left out. ``later`` has the copies on nodes that are still to be scanned. If
-        these all match, the key is left for one of those nodes to report, so that it is listed only once.
+        ``later`` has the copies of these records on servers that have not been scanned yet. If all those copies have
+        the same version as the one in ``found``, the key is skipped for now, so that the scan reports it only once.
         """
         now_ms, keys = self._context.now_ms(), list[RecordKey]()
         for key, head in found.items():
@@ -179,8 +180,10 @@ class KeyScan:
         return page  # type: ignore[no-any-return]
 
     def _found_later(self, found: Mapping[RecordKey, Record]) -> Operation[dict[RecordKey, list[Record]]]:
-        """Look up the keys in ``found`` on the nodes that this scan has not reached yet. Return, for each key, the
-        records that those nodes have for it, without their values.
+        """Look up the keys in ``found``, which this scan has just read from one server, on the
+        servers that it will scan later.
+
+        Return a dict that maps each key to the records on those servers. The records have metadata only, and no values.
         """
         asked: defaultdict[str, list[RecordKey]] = defaultdict(list)
         for name, partitions in self._reads[1:]:
@@ -212,8 +215,11 @@ class KeyScan:
 
 
 def ask(requests: NodeRequests) -> Operation[dict[str, Any]]:
-    """Send read requests to several servers. Repeat a request once if it failed without a timeout."""
-    # A server may have closed a connection that was not in use for a while, or one that was just being opened.
+    """Send read requests to several of the store's servers, and return the answers by server. A request that fails is
+    retried once, unless it timed out.
+    """
+    # One retry is worthwhile because the failure may only mean that the server closed the connection, either while it
+    # was idle or while it was being opened.
     answers = yield from send_all(requests)
     broken = {
         name: requests[name]

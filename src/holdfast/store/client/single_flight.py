@@ -24,7 +24,7 @@ that many callers do not fail one after the other."""
 
 
 class _KeyLock(Generic[L]):
-    """The lock that a thread holds while it computes the missing value of a key."""
+    """A per-key lock that lets only one thread or task at a time compute a value that is missing from the store."""
 
     def __init__(self, lock: L) -> None:
         self.lock = lock
@@ -33,7 +33,9 @@ class _KeyLock(Generic[L]):
 
 
 class _KeyLocks(Generic[L]):
-    """A lock for each key whose value is being computed."""
+    """A set of in-process locks, one for each cache key, so that only one thread or task at a
+    time computes a missing value.
+    """
 
     def __init__(self) -> None:
         self._locks: dict[bytes, _KeyLock[L]] = {}
@@ -66,11 +68,11 @@ class SingleFlight:
 
     @contextlib.contextmanager
     def enter(self, key: Key, wait_s: float) -> Generator[None]:
-        """Guard a ``with`` block that computes the value of ``key``, so that only one thread at a
-        time runs it for that key.
+        """Return a context manager that lets only one thread at a time compute the missing value of ``key``. Other
+        threads wait to enter the ``with`` block.
         """
-        # A thread stops waiting and runs the block anyway after `wait_s` seconds. It does so sooner if another thread's
-        # block has failed, which it checks every `RECHECK_S` seconds.
+        # A thread waits at most `wait_s` seconds for its turn, and then runs the block anyway. It also stops waiting if
+        # the block has failed in another thread, which it checks every `RECHECK_S` seconds.
         data = key_of(key)
         with self._guard:
             found = self._locks.checkout(data, threading.RLock)
@@ -100,9 +102,11 @@ class AsyncSingleFlight:
 
     @contextlib.asynccontextmanager
     async def enter(self, key: Key, wait_s: float) -> AsyncGenerator[None]:
-        """Let only one task at a time run the ``async with`` block that computes the missing value of ``key``."""
-        # There are two exceptions, in which a waiting task runs the block anyway: it has waited for `wait_s` seconds,
-        # or another task's block has failed meanwhile. It checks for such a failure every `RECHECK_S` seconds.
+        """Return an async context manager in which to compute the missing value of ``key``. Other tasks that enter it
+        for the same key wait their turn, for at most ``wait_s`` seconds.
+        """
+        # A waiting task stops waiting and runs the block anyway after `wait_s` seconds, or if another task's block has
+        # failed meanwhile. It checks for such a failure every `RECHECK_S` seconds.
         data = key_of(key)
         found = self._locks.checkout(data, asyncio.Lock)
         acquired, failures, until = False, found.failures, monotonic() + wait_s

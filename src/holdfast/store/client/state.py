@@ -112,13 +112,16 @@ class StoreClientState:
                 self.cache.clear()
 
     def add_servers(self, servers: Servers) -> None:
-        """Let the client connect to ``servers`` in addition to the store's current ones, until it next loads a new
-        list of the store's servers.
+        """Make ``servers`` known to this client, so that it can connect to them although they are not in the store's
+        server list yet. They stay known until the client loads a new server list.
         """
         self.servers.update({**self.map.servers, **servers})
 
     def learn_time(self, times_ms: Mapping[str, int], took_s: float) -> None:
-        """Compare this machine's clock with the times that the store's servers have just reported."""
+        """Update the estimated offset between this machine's clock and the clocks of the store's servers.
+
+        ``times_ms`` maps each server to the time that it has just reported, in a request that took ``took_s`` seconds.
+        """
         self.time.learn(times_ms, took_s, self.map.servers)
 
     async def ask_time(self, execute: Callable[[Operation[Any]], Awaitable[Any]]) -> None:
@@ -131,9 +134,10 @@ class StoreClientState:
             self.learn_time({name: reply.now_ms for name, reply in replies.items()}, self.now() - began)
 
     def check(self, diagnosis: Diagnosis) -> None:
-        """Raise `Misuse` if ``diagnosis``, the result of probing the servers, shows that they cannot serve this store.
+        """Raise `Misuse` if none of the store's servers is in service and some of them are unusable, for example
+        because they belong to another store.
 
-        That is the case if some are unusable, for example because they belong to another store, and none is in service.
+        ``diagnosis`` is the result of probing the servers.
         """
         if diagnosis.unusable and not any(map(counts, diagnosis.markers.values())):
             names: dict[str, list[str]] = {}

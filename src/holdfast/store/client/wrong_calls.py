@@ -83,16 +83,20 @@ _SYNTAX = {
 
 
 class NoSuchMethod(Misuse, AttributeError):
-    """Raised for a method that other libraries have and this one lacks.
+    """Raised when a method of another library, such as redis-py, is called on holdfast's key-value
+    store, which has no such method.
 
-    It is an `AttributeError`, so that ``hasattr`` works.
+    It is also an `AttributeError`, so that ``hasattr`` returns False.
     """
 
 
 def explained(kind: C) -> C:
-    """Make all methods of a class raise `Misuse` with an example of the right call if their arguments are wrong."""
-    # The class also gets stubs for dict syntax (``store[key]``) and for method names from other client libraries, which
-    # raise an error that shows the right call. They are added at run time, so type checkers do not see them.
+    """Decorate the class ``kind`` so that calling one of its public methods with the wrong arguments raises `Misuse`,
+    with an example of a correct call.
+    """
+    # Users may also try dict syntax (``store[key]``) or method names from other client libraries. The class
+    # gets stubs for these, which raise an error that shows the correct call. The stubs are added at run time,
+    # so type checkers do not see them.
     for name, method in list(vars(kind).items()):
         if name == "__init__":
             # Keep the passwords in node URLs out of error reports.
@@ -132,7 +136,9 @@ def _explained(method: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _explain(method: Callable[..., Any], args: tuple[Any, ...], options: dict[str, Any]) -> None:
-    """Raise `Misuse` with an example of the right call if a method does not take these arguments."""
+    """Check that ``method`` can be called with ``args`` and the keyword arguments ``options``. If not, raise `Misuse`
+    with hints and the method's correct signature.
+    """
     signature = inspect.signature(method)
     try:
         signature.bind(*args, **options)
@@ -167,7 +173,9 @@ def _refusal(name: str, text: str) -> Callable[..., NoReturn]:
 
 
 def _is_true(self: Any) -> bool:
-    """Return True, so that ``if store:`` does not count the keys of the store."""
+    """Return True. This serves as the key-value store's ``__bool__``, so that ``if store:`` does not fall
+    back to counting all keys.
+    """
     return True
 
 

@@ -22,7 +22,9 @@ CHANNEL = "__redis__:invalidate"
 
 
 class CachedValue(NamedTuple):
-    """A cached value, and the time until which the value may be used."""
+    """A value from the store in this process's local cache, with the time until which it may be used
+    without asking the servers again.
+    """
 
     value: bytes
     until: float
@@ -44,7 +46,7 @@ class ValueCache:
         self._most, self._most_s, self._now = most, most_s, now
         self._values: dict[bytes, CachedValue] = {}
         self._reads: dict[bytes, object] = {}
-        self._reporting: set[str] = set()  # nodes that tell this client which keys were written
+        self._reporting: set[str] = set()  # the servers that currently send cache invalidation messages
         self._lock = threading.RLock()  # a signal handler may use the store, so the lock must be reentrant
 
     # The following methods are used when the application reads a key.
@@ -61,8 +63,8 @@ class ValueCache:
 
         Pass the ticket to `end_read` afterwards, so that the value that was read can be cached.
         """
-        # Return None if the value must not be cached, because the servers might not notify this client
-        # of later writes to the key.
+        # The result is None if this client might not be notified of later writes to the key. The
+        # value must then not be cached.
         (names, *others) = map.sets(map.partition(key))
         if others or sum(name in self._reporting for name in names) <= len(names) - map.write:
             return None
@@ -92,7 +94,8 @@ class ValueCache:
 
     def drop(self, keys: Iterable[bytes]) -> None:
         """Invalidate the locally cached values of ``keys``, because these keys have been written."""
-        # Reads of these keys that are still running will not be cached.
+        # Also forget any reads of these keys that are in progress, so that their possibly
+        # outdated results are not cached.
         with self._lock:
             for key in keys:
                 self._values.pop(key, None)
@@ -111,7 +114,9 @@ class ValueCache:
         self._reporting.add(name)
 
     def unsubscribed(self, name: str) -> None:
-        """Clear the cache, because a server of the store no longer reports written keys."""
+        """Record that this client no longer receives invalidation messages from the server ``name``, and clear the
+        local cache, since its values could now become stale unnoticed.
+        """
         self._reporting.discard(name)
         self.clear()
 

@@ -208,7 +208,8 @@ class StoreMap:
             self.__dict__["_made"] = made = (old, old if self.after is None else placement_of(self.after))
             return made
 
-    # The following methods return updated copies of this map, for the stages of a change of the store's servers.
+    # Adding or removing servers takes several steps. Each of the following methods returns a copy of this
+    # `StoreMap` for one such step.
 
     def begun(self, after: Servers) -> StoreMap:
         """Return a copy of this store map in which a move to the servers ``after`` has begun. It lists both
@@ -251,8 +252,8 @@ class StoreMap:
                 name: Server(urls.get(name, server.url), server.weight, server.zone) for name, server in servers.items()
             }
 
-        # The epoch is the version of the server list. It is not raised for a list that is fixed in the application's
-        # code, because its clients have nowhere to load a newer version from.
+        # `epoch` is the version number of the server list. Do not increment it if the list is hard-coded in the
+        # application, because clients would then have nowhere to load the newer version from.
         epoch = self.epoch if self.is_static else self.epoch + 1
         after = None if self.after is None else changed(self.after)
         return replace(self, epoch=epoch, nodes=changed(self.nodes), after=after)

@@ -71,9 +71,10 @@ class NodeMarker(NamedTuple):
 
     @property
     def began_as(self) -> str:
-        """The reason why a server of the store began without data.
+        """The reason why this server was empty when it last joined the store.
 
-        `NEW`: it is a new server. `RETURNED`: it lost its data. `STALE`: its data were too old, and were deleted.
+        `NEW` means that it was a new server, `RETURNED` that it had lost its data, and `STALE` that its data had been
+        deleted for being too old.
         """
         return self.incarnation.split("-")[1]
 
@@ -90,8 +91,8 @@ STALE = "stale"
 
 
 def new_incarnation(node: str, began_as: str, random_id: str) -> str:
-    """Return a new incarnation ID for a store's server that starts out empty. The ID lets clients
-    detect a later loss of its data.
+    """Return a new incarnation ID for the server ``node``, which is starting out empty. A server gets a new ID each
+    time that happens, so clients can tell that it has lost its data.
     """
     # `began_as` says why the server is empty: `NEW` (it is a new server), `RETURNED` (it lost its data) or `STALE` (its
     # data was too old to keep).
@@ -99,7 +100,11 @@ def new_incarnation(node: str, began_as: str, random_id: str) -> str:
 
 
 def belongs_elsewhere(store: str) -> str:
-    """Return the end of an error message which says that a server belongs to another store."""
+    """Return an error text which says that a server holds the data of a different store, named
+    ``store``, and what to do about it.
+
+    The text has no subject, so the caller must put the server's name in front of it.
+    """
     return (
         f"keeps the data of another store, {store}; a store with other nodes or numbers needs another name. If only a "
         "node's address has changed, let the node keep its name: see `holdfast store set-url` or StoreAdmin.set_urls. "

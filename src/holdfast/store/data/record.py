@@ -51,7 +51,9 @@ class WriteStamp(NamedTuple):
 
     @property
     def is_copy(self) -> bool:
-        """Whether the value with this version was imported into the store, and not written by a client."""
+        """Whether this version belongs to a value that was imported into the store, rather than
+        stored by an ordinary write.
+        """
         return self.writer < COPY_WRITERS
 
 
@@ -59,12 +61,16 @@ NONE = WriteStamp(0, 0, 0)
 
 
 def client_writer(random: float) -> int:
-    """Return the number that identifies one write of a client in its stamp, given a random number from 0 to 1."""
+    """Return a writer ID for the version stamp of a value that a client writes. ``random``, from 0 to 1, selects it
+    from the IDs that are not reserved for imported values.
+    """
     return COPY_WRITERS + int(random * (MOST - COPY_WRITERS))
 
 
 def copy_writer(random: float) -> int:
-    """Return the number that identifies one write of an import in its stamp, given a random number from 0 to 1."""
+    """Return a writer ID for the version stamp of an imported value. ``random``, from 0 to 1, selects it from the range
+    of IDs that marks values as imported.
+    """
     return int(random * COPY_WRITERS)
 
 
@@ -87,8 +93,8 @@ class Record(NamedTuple):
 
     @property
     def highest(self) -> WriteStamp:
-        """The highest version stamp in this record: either the stamp of its value, or its fence (the lowest stamp that
-        the server still accepts for a write).
+        """The higher of this record's two version stamps: the version of its value, and its ``fence``, which is the
+        lowest version that the server still accepts for a write.
         """
         return max(self.stamp, self.fence)
 
@@ -105,7 +111,8 @@ class Record(NamedTuple):
 
     def kept_until_ms(self, now_ms: int) -> int:
         """Return when a server may delete this record, in milliseconds since 1970 (0 for never)."""
-        # `now_ms` is the node's own time. It is taken into account because the clock of the writer may be wrong.
+        # `now_ms` is the server's current time. The grace period never starts before it, because the client that set
+        # `expires_ms` may have had a wrong clock.
         if not self.expires_ms and self.value is not None:
             return 0
         return max(self.expires_ms, now_ms) + GRACE_MS
@@ -178,13 +185,17 @@ def unpack_value(data: bytes | None, now_ms: int) -> bytes | None:
 
 
 def raise_other_layout(data: bytes) -> NoReturn:
-    """Raise `Misuse`, because another release of holdfast wrote this record."""
+    """Raise `Misuse` to report that the stored record ``data`` is in the incompatible format of
+    another release of holdfast.
+    """
     raise other_layout("a record", data[0], LAYOUT)
 
 
 def highest_stamp(records: Iterable[Record], least: WriteStamp = NONE) -> WriteStamp:
-    """Return the highest version stamp that any of these copies of a key has written or
-    promised, but at least ``least``.
+    """Return the highest version stamp in ``records``, the replicas' copies of one key, or ``least`` if that is higher.
+
+    Each record has two stamps, and both count: that of its value, and the one below which its server has
+    promised to refuse writes.
     """
     return max(least, *[record.highest for record in records])
 
@@ -205,9 +216,9 @@ def accept(stored: Record, new: Record) -> tuple[str, Record]:
     """Decide whether a server of the key-value store accepts the write ``new``. ``stored`` is the record that the
     server currently has for the same key.
     """
-    # Return the outcome, and the record that the server has afterwards. `KEPT` means that the server now has the write,
-    # or had it already. `FENCED` means that it refuses the write, whose version is below the lowest that it still
-    # accepts for this key (the fence). `NEWER` means that it already has a later write.
+    # The result is the outcome, and the record that the server has afterwards. The outcome is `KEPT` if the server now
+    # has this write, or had it already. It is `NEWER` if the server already has a later write. It is `FENCED` if the
+    # write is refused because its version is below `stored.fence`, the minimum that the server accepts for this key.
     if new.stamp == stored.stamp:
         return KEPT, stored._replace(fence=max(stored.fence, new.fence))
     if new.stamp < stored.fence:
@@ -218,8 +229,8 @@ def accept(stored: Record, new: Record) -> tuple[str, Record]:
 
 
 def promise(stored: Record, fence: WriteStamp) -> tuple[str, Record]:
-    """Decide whether a server promises to refuse all writes of a key whose version stamp is lower than ``fence``,
-    as in Paxos's prepare phase.
+    """Handle the prepare phase of Paxos for one key on one server: decide whether the server can promise to reject all
+    future writes with a version lower than ``fence``.
     """
     # `stored` is the server's current record of the key. The result is an outcome and the updated record. The outcome
     # is `KEPT` if the server makes the promise or has already made it. It is `FENCED` if the server already has a later

@@ -100,8 +100,8 @@ class FenceReply(NamedTuple):
     older than a given version.
     """
 
-    # If the server refused the request because it has seen a newer version, `outcome` is `FENCED`, and
-    # `record` comes without its value.
+    # If the server refused the request because it has seen a newer version, `outcome` is `FENCED`. In that case
+    # `record`, the server's stored data for the key, has the versions but not the value.
 
     state: str
     outcome: str
@@ -188,8 +188,8 @@ class ProbeReply(NamedTuple):
 class JoinStore(NamedTuple):
     """A request to a server to become part of a store."""
 
-    # If the server already belongs to the store, the request changes nothing, unless the server has restarted since it
-    # joined and may have lost data. In that case it joins again, in the given `state`.
+    # This request normally has no effect on a server that already belongs to the store. The exception is a server that
+    # has restarted since it joined, and so may have lost data: it joins again, with its status set to `state`.
 
     origin: RequestOrigin
     state: str
@@ -247,7 +247,9 @@ class SumRecords(NamedTuple):
 
 
 class SumReply(NamedTuple):
-    """The checksums of one page of a server's data, by partition."""
+    """A server's reply to a request for checksums of its data. It covers one page of records, and has a
+    checksum for each key partition.
+    """
 
     # `sums` maps each partition to the checksum of its records in this page. Adding these over all pages, modulo 2^48,
     # gives the partition's checksum. `cursor` points to the next page, and is 0 after the last one.
@@ -265,7 +267,9 @@ class ReadHints(NamedTuple):
 
 
 class DropHints(NamedTuple):
-    """A request to a server to delete writes that it kept for another server, after their delivery."""
+    """A request that tells a server to delete hints that have been delivered. Hints are writes that it kept on behalf
+    of another server, which had missed them (hinted handoff).
+    """
 
     # `records` lists the key and version of each write to delete. If the server has received a newer write for a key
     # meanwhile, that one is not deleted. The reply is the number of writes deleted.
@@ -322,8 +326,8 @@ LATER = "later"
 """The node knows a newer list of the store's nodes than the sender of the request."""
 
 
-# The following types describe the requests that a client sends to several of the store's nodes at the same time (a
-# "round"), and their answers.
+# The following types describe a "round": a set of requests that a client sends to several of the store's nodes at the
+# same time, and the answers to them.
 
 
 NodeRequests = Mapping[str, Sequence[NodeRequest]]
@@ -338,7 +342,9 @@ did not answer before the round ended, and may have done something as well.
 
 
 class Round(NamedTuple):
-    """Requests that are sent to several servers at the same time."""
+    """A batch of requests to send to several servers in parallel, with the rules for how long
+    to wait for their answers.
+    """
 
     requests: NodeRequests
     enough: Callable[[Answers], bool]

@@ -61,8 +61,8 @@ class StoreAccess(Protocol):
         ...
 
     def add_servers(self, servers: Servers) -> None:
-        """Let the client connect to ``servers`` in addition to the store's current ones, until it next loads a new
-        list of the store's servers.
+        """Allow the client to connect to ``servers``, even though they are not on its list of the store's servers. This
+        lasts until the client loads a new list.
         """
         ...
 
@@ -107,10 +107,11 @@ async def all_pages(
     effort: float,
     between: Callable[[], Awaitable[None]],
 ) -> None:
-    """Run a maintenance operation on all data of a server, one page of records at a time, and add up
-    its results in ``counts``.
+    """Process all records of a server page by page, for a maintenance task such as a repair. The numbers of records
+    examined and copied are added to ``counts``.
 
-    After each page, await ``between()``, and pause to limit the load on the servers.
+    After each page, this awaits the callback ``between``. It then pauses, so that it works for only the fraction
+    ``effort`` of the time and does not overload the servers.
     """
     # `page(cursor)` returns the operation that processes the page of records starting at that cursor.
     cursor = 0

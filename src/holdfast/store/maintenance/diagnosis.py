@@ -135,8 +135,9 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
     if map.is_static and not markers and not served:
         young = 0 if unusable else young_ms(map, replies)
         if young or unusable or (map.strict and len(replies) < len(map.servers)):
-            # The configured list of servers may be wrong, so do not let any empty server join the store yet. A server
-            # that had joined would later refuse clients that use a corrected list.
+            # A new store cannot be created on these servers yet, and the configured list of servers may be wrong. So
+            # do not initialize any of the empty servers (`blank`). Once initialized, a server would refuse clients
+            # that use a corrected list.
             blank.clear()
     needs += [NodeNeed(JOIN, name, begins_as(map, served)) for name in blank]
     needs += [NodeNeed(FORGOT, name, markers.pop(name).incarnation) for name in taken_for_new(map, markers, history)]
@@ -165,8 +166,8 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
 def _missed_writes(
     replies: Mapping[str, ProbeReply], markers: Mapping[str, NodeMarker], ages: Mapping[str, int], history: NodeHistory
 ) -> Iterator[NodeNeed]:
-    """Yield a maintenance action for each server that reports itself as up to date, but is
-    known to have missed writes.
+    """Find the store's servers that consider themselves up to date, although they are known to have missed writes. For
+    each, yield a `NodeNeed`, which tells the background maintenance that the server is behind.
     """
     others_accept = not all(reply.refuses for reply in replies.values())
     for name, marker in markers.items():
@@ -178,8 +179,8 @@ def _missed_writes(
 
 
 def _all_new(map: StoreMap, markers: Mapping[str, NodeMarker]) -> bool:
-    """Return whether every server of the store has joined as a new, empty server, according to the states
-    (``markers``) that they report.
+    """Return whether the store is brand new, which is the case if all its servers are still empty and have never held
+    its data. ``markers`` has the state that each server reported.
     """
     new = [name for name, marker in markers.items() if marker.state == EMPTY and marker.began_as == NEW]
     return len(new) == len(map.servers)
@@ -197,8 +198,8 @@ def _too_old(map: StoreMap, name: str, age_ms: int, ages: Mapping[str, int], mar
 
     ``ages`` has that age for every server, and ``markers`` the state that each server has stored about itself.
     """
-    # This node's stale data is replaced only if each of its partitions is also on enough nodes with fresher data.
-    # Otherwise this node may have the only copy of some keys.
+    # Replace this node's stale data only if enough other nodes have fresher copies of every partition that it stores.
+    # Otherwise it may have the only copy of some keys.
     fresher = {other for other, marker in markers.items() if counts(marker) and age_ms - ages[other] > TOO_OLD_MS}
     if not fresher:
         return False
@@ -214,15 +215,17 @@ def counts(marker: NodeMarker | None) -> bool:
     return marker is not None and marker.state != EMPTY
 
 
-# The following functions decide which nodes together have all the data of a partition.
+# The following functions choose the nodes from which to copy a partition. Together, these nodes
+# must have all of its data.
 
 
 def complete(map: StoreMap, names: tuple[str, ...], name: str, markers: Mapping[str, NodeMarker]) -> list[str] | None:
-    """Choose servers that together have every acknowledged write of a partition, as sources to copy it from.
+    """Choose the source servers for copying a partition to the server ``name``, such that together they have every
+    acknowledged write. Return None if too few are available.
 
-    Return None if too few are available.
+    ``markers`` has the status record of each server, which shows whether it has lost its data.
     """
-    # `names` are the servers that keep the partition. The server `name` needs the copy, so it
+    # `names` lists all servers that keep a replica of the partition. `name` is the server to copy to, so it
     # is never chosen as a source.
     others = [other for other in names if other != name and counts(markers.get(other))]
     if not map.strict:
@@ -234,8 +237,8 @@ def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[di
     """Return the partitions whose replicas have different checksums and so need repair, each
     with the nodes to compare.
     """
-    # `sums` maps each node that answered to its checksums by partition. The function also returns a second value: the
-    # set of nodes whose data will be complete once the partitions are repaired.
+    # `sums` maps each node that answered to its checksum for each partition. The result is a pair. Its second item is
+    # the set of nodes whose data will be complete once the differing partitions have been repaired.
     differing: dict[int, list[str]] = {}
     complete = set(sums)
     needed = map.covering if map.strict else 1
@@ -250,10 +253,10 @@ def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[di
 
 
 def to_fill(map: StoreMap, name: str, markers: Mapping[str, NodeMarker]) -> dict[int, list[str]] | None:
-    """Choose the servers from which to restore the lost data of the server ``name``, and return them by partition.
+    """Plan how to refill the server ``name`` after it has lost its data. Return a dict that maps each of its partitions
+    to the servers to copy from, or None if too few servers still have their data.
 
-    ``markers`` has the state that each server has stored about itself. Return None if too few servers with
-    complete data are available.
+    ``markers`` has the status record of each server.
     """
     sources: dict[int, list[str]] = {}
     for partition in range(map.partitions):

@@ -24,7 +24,9 @@ CACHE_POLICIES = (
 
 
 def eviction_trouble(node: ProbeReply, *, strict: bool) -> str:
-    """Return what is wrong with the eviction policy of a Redis server, or an empty text."""
+    """Return a message that explains why the ``maxmemory-policy`` of a Redis server is unsafe for the
+    store, or "" if it is safe.
+    """
     # `strict` says whether the store must not lose acknowledged writes.
     policy = node.evicts
     if not policy or (not strict and policy in CACHE_POLICIES):

@@ -26,9 +26,9 @@ LATELY_S = 2 * SETTLE_S
 class NodeHistory(NamedTuple):
     """What a client remembers about the servers of a store from earlier checks."""
 
-    # `served` maps each node to the ID that it reported when it was last seen with its data intact. A node gets a new
-    # ID whenever it loses its data. `lately` contains the nodes that had their data within the last `LATELY_S` seconds.
-    # `missed_ms` maps each node to the milliseconds since it last missed a write.
+    # A node gets a new ID whenever it loses its data. `served` maps each node to the ID that it had when it was last
+    # seen with complete data. `lately` contains the nodes that had complete data within the last `LATELY_S` seconds.
+    # `missed_ms` says for each node how many milliseconds ago it last missed a write.
 
     served: Mapping[str, str]
     lately: Container[str]
@@ -42,8 +42,8 @@ def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: Nod
     """Return the names of the servers that lost their data, and were then mistaken for brand-new servers
     when they rejoined the store.
     """
-    # The mistake is made by clients that have never seen the store before: they cannot tell a server that
-    # lost its data from a new one.
+    # A client that has never seen the store before cannot tell a server that lost its data from a new one, and may
+    # therefore add it to the store as a new server.
     if not (map.is_static and map.strict):
         return []
     served = history.served
@@ -55,20 +55,20 @@ def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: Nod
 
 
 def served_before(markers: Collection[NodeMarker], history: NodeHistory) -> bool:
-    """Return whether the store has been in use before. If it has, an empty server has lost its data, and must
-    not be treated as a new one.
+    """Return whether this replicated store has been in use before.
 
-    The evidence is ``markers``, the status records that the servers keep about themselves, and ``history``, what this
-    client has seen of them earlier.
+    This tells whether an empty server is new or has lost its data. ``markers`` are the status records currently found
+    on the servers, and ``history`` is what this client has observed of the servers in the past.
     """
     return bool(history.served) or any(marker.state != EMPTY or marker.began_as != NEW for marker in markers)
 
 
 def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
-    """Return how many milliseconds to wait before a new store may be initialized on these servers.
+    """Return how many more milliseconds the servers in ``replies`` must be up before a new store
+    may be initialized on them.
 
-    Servers that have only just started may belong to an existing store that lost its data, so a minimum uptime is
-    required. This applies only to a strictly consistent store with a fixed list of servers; otherwise the result is 0.
+    An empty server that has only just started may belong to an existing store, and have lost its data in a restart. The
+    wait applies only to a strictly consistent store with a fixed list of servers. For any other store, the result is 0.
     """
     if not (map.is_static and map.strict):
         return 0
@@ -77,8 +77,8 @@ def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
 
 
 def begins_as(map: StoreMap, served: bool) -> str:
-    """Return the initial state for an empty server of a replicated store: `NEW` if it counts as a new server, or
-    `RETURNED` if it counts as one that has lost its data.
+    """Decide how to treat a server of a replicated store that has no data. Return `NEW` to treat it as a brand-new
+    server, or `RETURNED` to treat it as an existing one that has lost its data.
     """
     # `served` says whether the store has been in use before. If the store is only a cache (not `strict`), an empty
     # server always counts as `NEW`, because a cache may start again without data.

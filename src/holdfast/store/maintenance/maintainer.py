@@ -147,7 +147,7 @@ class StoreMaintainer:
 
     async def probe(self) -> None:
         """Ask all servers of the store for their state, and decide which maintenance they need."""
-        # The maintenance that is needed is not returned, but stored in `self.diagnosis`.
+        # The result is stored in `self.diagnosis`.
         access, health = self._access, self._access.health
         asked_at = access.now()
         settings = self._memory.wants_settings(asked_at)
@@ -171,9 +171,9 @@ class StoreMaintainer:
         for name in diagnosis.markers:
             health.probe_answered(name)
         for need in diagnosis.needs:
-            if need.what in (DELIVER, MISSED):  # The node has missed writes, although it may not know that yet.
-                # Prefer other nodes for reads until the next health probe. Three probe intervals are long enough
-                # even if that probe is late.
+            if need.what in (DELIVER, MISSED):  # The node has missed writes, so its data may be outdated.
+                # Avoid reading from this node until its next health probe. The limit is three probe intervals, so that
+                # it still covers a probe that is late.
                 health.set_aside(need.node, 3 * PROBE_S)
         for name in health.refusing.intersection(replies):
             if not replies[name].refuses:
@@ -185,7 +185,8 @@ class StoreMaintainer:
                 # This node may evict keys when its memory is full, so prefer other nodes for reads.
                 health.set_aside(name, 3 * PROBE_S)
                 if self._founds:
-                    # Admin commands do not log this warning, because their status output already shows the problem.
+                    # `_founds` is false for admin commands. They skip this warning, because their status output already
+                    # shows that the node may evict keys.
                     self._warn(f"{name} evicts", f"node {name} {why}")
         due = self._due
         self._tries = Counter({need: tries for need, tries in self._tries.items() if need in diagnosis.needs})
@@ -195,12 +196,12 @@ class StoreMaintainer:
         """Return a random delay in seconds before the maintenance step ``need``, so that several clients rarely
         perform the same step at once.
         """
-        # The maximum delay doubles with each of the first four failed attempts.
+        # The upper limit of the random delay doubles after each failed attempt at this step, up to four times.
         chance = self._access.random()
         if need.detail == OVERDUE:
             return chance * OVERDUE_S
-        # Wait at least `SETTLE_S` before refilling a node that lost its data, because running operations may still
-        # count a reply that it gave before the loss.
+        # Wait at least `SETTLE_S` before copying data back to a node that has lost it. Operations that are still
+        # running may be counting an earlier reply of that node towards their quorum.
         return (SETTLE_S if need.what == FILL else 0.0) + chance * MOST_DELAY_S * 2.0 ** min(self._tries[need], 4)
 
     async def _try(self, need: NodeNeed) -> bool:
@@ -227,9 +228,9 @@ class StoreMaintainer:
             await join(access, map, name, need.detail)
             log.info("store %s: node %s joins the store (%s); it has no data yet", store, name, need.detail)
         elif need.what == FOUND:
-            # This creates a new store. Remember its nodes as being in service before they are, because other threads
-            # may write to them at once. If the nodes then lost that data before the next health probe, this client
-            # would otherwise mistake them for new, empty servers.
+            # This branch initializes a new store. Record the nodes as in service before putting them into service,
+            # because other threads may then write to them at once. Otherwise, if the nodes lost those writes before the
+            # next health probe, this client would mistake them for brand-new servers.
             new = {name: marker._replace(state=SERVING) for name, marker in self.diagnosis.markers.items()}
             self._memory.remember(new, access.now())
             await serve_all(access, map, self.diagnosis.markers)
@@ -283,8 +284,8 @@ class StoreMaintainer:
         """Send a server the writes that it missed, and that another server has kept for it."""
         map, marker = self._access.map, self.diagnosis.markers.get(name)
         if marker is not None and marker.state == SERVING:
-            # The writes that other nodes saved for this node may be incomplete. Mark it as behind, so that all its data
-            # is compared with the other replicas.
+            # This node has missed writes, and other nodes may not have saved all of them for it. So mark it as out of
+            # date, which causes all its data to be compared with the other replicas.
             await fall_behind(self._access, map, name, marker.incarnation)
         await self._pages(partial(deliver_page, map, holder, name))
 
@@ -305,8 +306,11 @@ class StoreMaintainer:
         await begin_again(access, map, name, incarnation, RETURNED)
 
     async def _fill(self, name: str, incarnation: str) -> None:
-        """Copy all data to a server that has lost them."""
-        # Afterwards the server is put back into service, unless it lost its data again during the copy.
+        """Refill the server ``name``, which has lost its data, by copying from the other replicas.
+
+        ``incarnation`` is an id that changes whenever that server loses its data.
+        """
+        # After the copy, the server is put back into service, unless it has lost its data again in the meantime.
         access, map, before = self._access, self._access.map, self.diagnosis
         if before.ages.get(name, 0) <= CLAIMED_MS:
             # Skip the node if another client has recently begun to copy data to it, or if it did
@@ -335,7 +339,8 @@ class StoreMaintainer:
                 f"node {name} is not filled with its data yet: during the copy, another node lost its data or "
                 "the store's nodes were changed"
             )
-        # The node that was just filled is only as up to date as the most outdated node that it copied from.
+        # The data that was just copied to this node is only as fresh as its most outdated source, so
+        # use the age of that source.
         oldest_ms = max((before.ages[source] for source in job.scanned), default=0)
         if await serve(access, map, name, incarnation, oldest_ms):
             log.info("store %s: node %s serves again", map.name, name)
@@ -373,13 +378,13 @@ class StoreMaintainer:
     async def _pages(
         self, page: Callable[[int], Operation[CopyPage]], renew_claim: Callable[[], Awaitable[bool]] | None = None
     ) -> None:
-        """Process all of a server's data, one page at a time. ``page(cursor)`` returns the
-        operation that processes one page.
+        """Work through all data on one server of the store, page by page, for example to copy it. ``page(cursor)`` must
+        return the operation that handles the page at ``cursor``.
 
-        Between pages, keep checking the state of the store's servers.
+        Between pages, the regular health checks of the store's servers continue.
         """
-        # While this client copies data to a node, it calls `renew_claim` regularly to keep other clients
-        # from starting the same copy.
+        # `renew_claim`, if given, is called regularly. It marks the server as being refilled by this client, so that
+        # other clients do not start the same work.
         claimed_at = self._access.now()
 
         async def between() -> None:
@@ -407,7 +412,7 @@ def same_incarnations(names: Iterable[str], before: Mapping[str, NodeMarker], af
 
     A server's incarnation is an id that changes whenever it loses its data.
     """
-    # `before` and `after` map each server's name to the state that it reported at the earlier and at the later check.
+    # `before` and `after` are the results of the two checks. Each maps a server's name to the status that it reported.
     return all(
         name in before and name in after and before[name].incarnation == after[name].incarnation and counts(after[name])
         for name in names

@@ -42,10 +42,11 @@ class ChangeProgress(NamedTuple):
 
 
 def turnstile_of(engine: Capabilities, name: str) -> Turnstile:
-    """Return the turnstile (the lock's queue on the engine) that guards changes to the server
+    """Return the `Turnstile` that identifies the lock which a client must hold to change the server
     list of the store ``name``.
     """
-    # This check raises `Unsupported` if the engine has no cells (stored values), in which the server list is kept.
+    # The store's server list is kept in a cell (a lock-protected value), so raise `Unsupported` if the
+    # engine does not support cells.
     cells.check_cell(engine, name)
     return Turnstile("store", check_name(name, "store's name"), 1, announces=engine.groups)
 
@@ -81,8 +82,8 @@ async def progress(session: Session, name: str) -> ChangeProgress | None:
 
 
 class MapCell:
-    """A handle for changing a store's list of servers, which is saved on the lock engine. Only the holder of the
-    store's lock can change the list.
+    """A handle for updating the list of servers that make up a key-value store. The list is saved on the lock server,
+    and only the holder of the lock that protects it can change it.
     """
 
     def __init__(self, session: Session, lease: LeaseBase, opening: CellOpening, map: StoreMap | None) -> None:

@@ -159,8 +159,8 @@ class DataMover:
         """Tell the store's servers the new version number (epoch) of the list of servers, so that they refuse clients
         that still use an older list.
         """
-        # Once enough servers know the new version, clients with an older list cannot reach a quorum for reads or
-        # writes. Raises `Unavailable` if too few servers answer.
+        # Wait until so many servers know the new version that clients with an older list can no longer reach a quorum
+        # for reads or writes. Raises `Unavailable` if too few servers answer.
         needed = map.replicas - min(map.write, map.read) + 1 if map.strict else 0
         sets = _old_sets(map)
         until = self._access.now() + self._patience_s
@@ -221,7 +221,8 @@ class DataMover:
 
     async def _clean_up(self, before: StoreMap, map: StoreMap) -> None:
         """Tell all servers of the store to delete the data that have moved to other servers."""
-        # A node that does not answer deletes these data later, before it gets new ones.
+        # A server that does not answer now is skipped. Its leftover data is deleted later, before
+        # any new data is moved to it.
         await self._tell_epoch(map, before.servers)
         for name in before.servers:
             try:
@@ -269,8 +270,10 @@ class DataMover:
 def to_move(
     map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker], random: Callable[[], float]
 ) -> CopyJob:
-    """Plan the copying of the ``pending`` partitions after the store's list of servers has changed. Return a `CopyJob`
-    with the source and target servers of each partition.
+    """Plan how to copy data to its new servers after the store's list of servers has changed.
+
+    ``pending`` lists the partitions (groups of keys) that have not moved yet. Return a `CopyJob` with the source
+    and target servers of each.
     """
     # A partition is skipped for now if too few of the servers that store it have responded.
     sources: dict[int, Sequence[str]] = {}
@@ -282,8 +285,8 @@ def to_move(
             continue
         joining = [name for name in new if name not in old]
         able = [name for name in new if counts(markers.get(name))]
-        # If a node that is to receive the partition does not answer, copy to the partition's other future nodes
-        # instead, provided that they form a write quorum.
+        # If one of the partition's new servers does not answer, copy the data to all available servers that will store
+        # the partition after the change. Skip the partition if they are too few for a write quorum.
         if not set(joining) <= set(able):
             if len(able) < (map.write if map.strict else 1):
                 continue

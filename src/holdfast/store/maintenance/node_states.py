@@ -19,8 +19,8 @@ from .sending import checked, send, send_all
 
 
 async def join(access: StoreAccess, map: StoreMap, name: str, began_as: str) -> None:
-    """Register the server ``name`` as a node of the store. It starts in the state `EMPTY`, which means that its share
-    of the data has yet to be copied to it.
+    """Register the server ``name`` as a node of the store. The node starts in the state `EMPTY`, until its share of the
+    data has been copied to it.
     """
     # `began_as` says why the server starts empty: `NEW` (it is a new server), `RETURNED` (it lost its data) or `STALE`
     # (its data was too old to keep).
@@ -30,12 +30,12 @@ async def join(access: StoreAccess, map: StoreMap, name: str, began_as: str) -> 
 
 async def serve(access: StoreAccess, map: StoreMap, name: str, incarnation: str, age_ms: int) -> bool:
     """Mark the store's server ``name`` as having all its data, so that clients read from it again.
+    Return whether this succeeded.
 
-    Return whether its state was changed. It is not if the server has lost its data again, and so no longer
-    has the id ``incarnation``.
+    ``incarnation`` is the ID that the server had when its data was checked. The ID changes whenever the server loses
+    its data, and the call then has no effect.
     """
-    # `age_ms` is the number of milliseconds since a comparison with other nodes last confirmed that
-    # this node's data was complete.
+    # `age_ms` says how many milliseconds ago the server's data was last compared with its replicas and found complete.
     return await _change(access, name, ChangeState(map.origin, incarnation, SERVING, age_ms=age_ms))
 
 
@@ -54,22 +54,25 @@ async def fall_behind(access: StoreAccess, map: StoreMap, name: str, incarnation
 
 
 async def begin_again(access: StoreAccess, map: StoreMap, name: str, incarnation: str, began_as: str) -> bool:
-    """Mark the store's server ``name`` as empty, so that its data is ignored until it has been refilled from the other
-    servers. Return whether it was marked.
+    """Mark the store's server ``name`` as empty, so that its data is ignored until the other servers have refilled it.
+    Return whether it was marked.
 
-    Each server has an incarnation ID, which changes whenever it loses its data. Nothing happens unless that ID still
-    equals ``incarnation``. The server then gets a new ID, which includes ``began_as``, the reason for starting over.
+    ``incarnation`` is the ID that the caller expects the server to have. A server's ID changes whenever it
+    loses its data, and if it has changed, nothing happens. Otherwise the server gets a new ID, which
+    records the reason ``began_as``.
     """
     new = new_incarnation(name, began_as, random_id(access))
     return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, new))
 
 
 async def claim(access: StoreAccess, map: StoreMap, name: str, incarnation: str) -> bool:
-    """Record on the store's empty server ``name`` that this client is refilling it from the other servers, so that no
-    other client starts the same work.
+    """Claim the task of refilling the empty server ``name`` with data from the store's other servers.
+    Return whether that succeeded.
+
+    The claim is recorded on that server, so that no other client starts the same work.
     """
-    # `incarnation` is an ID that changes whenever the server loses its data. Return False if it no longer matches,
-    # because the server has lost its data again.
+    # `incarnation` is the ID that the server had when it was found empty. The ID changes whenever the server loses its
+    # data. If it has changed, nothing is recorded and the result is False.
     return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, age_ms=0))
 
 
@@ -78,16 +81,17 @@ async def _change(access: StoreAccess, name: str, change: ChangeState) -> bool:
 
 
 async def accept_loss(access: StoreAccess, began_as: str = RETURNED) -> list[str]:
-    """Put the store's servers that have lost their data back into service without restoring it, and return their names.
+    """Accept that some of the store's servers have lost their data for good: put them back into service without
+    refilling them. Return their names.
 
     Writes that these servers had acknowledged may be lost as a result.
     """
-    # `began_as` records why a node started out empty. Do not pass `NEW` for a node that was part of the store before,
-    # because other clients would then start to refill it with data.
+    # `began_as` is stored on each of these servers as the reason why it was empty. Do not pass `NEW` ("a new server")
+    # for one that was part of the store before, because other clients would then start to refill it with data.
     map = access.map
     for name, reply in (await access.execute(probe(map))).items():
-        # An empty server normally joins the store by itself. But if the store's servers are a fixed list in the
-        # program, that happens only once all of them answer, so make it join explicitly.
+        # Add each empty server to the store explicitly. That normally happens automatically, but if the program gives
+        # the store a fixed list of servers, it does not happen until all of them answer.
         if reply.marker is None:
             await join(access, map, name, began_as)
     diagnosis = diagnose(map, await access.execute(probe(map)))

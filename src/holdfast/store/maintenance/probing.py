@@ -56,12 +56,14 @@ SETTINGS_S = 10.0
 
 
 class ProbeMemory:
-    """The results of earlier probes of a store's servers: when each last had all its data, and its eviction policy."""
+    """What a client remembers from earlier health checks of a store's servers: when each server was last seen with all
+    its data, and which Redis eviction policy it uses.
+    """
 
     def __init__(self, health: NodeHealth) -> None:
         self._health = health
-        # For each node, this records when it was last seen with complete data: its incarnation (an ID that changes when
-        # the node loses its data), and the time.
+        # Maps each node to `(incarnation, time)` from the last probe that found its data complete. The incarnation is
+        # an ID that changes whenever the node loses its data.
         self._served: dict[str, tuple[str, float]] = {}
         self._policies: dict[str, str] = {}
         self._settings_at = -math.inf
@@ -90,11 +92,11 @@ class ProbeMemory:
         return {name: incarnation for name, (incarnation, _) in self._served.items()}
 
     def history(self, map: StoreMap, now: float) -> NodeHistory:
-        """Return what earlier health checks showed about the store's servers, such as which ones
-        served lately or missed writes.
+        """Return a summary of earlier health checks of the store's servers. It says, for example, which servers were
+        recently in service, and when each one last missed a write.
         """
         lately = {name for name, (_, at) in self._served.items() if now - at < LATELY_S}
-        # A store that is used as a cache (not `strict`) reads each key from a single node. So count every write that a
-        # node did not confirm as missed, not only those that it refused.
+        # Normally a node has missed a write only if it refused it. A cache (a store that is not `strict`) reads each
+        # key from a single node, so there any write that the node did not confirm counts as missed.
         missed_s = self._health.refused_s if map.strict else self._health.missed_s
         return NodeHistory(self.incarnations, lately, {name: missed_s(name) * 1000 for name in map.servers})

@@ -62,15 +62,13 @@ class CopyJob(NamedTuple):
 
     @property
     def scanned(self) -> list[str]:
-        """The sorted names of all servers from which this job copies data, and whose
-        records it therefore has to scan.
-        """
+        """The sorted names of the source servers, whose records this job has to scan in order to copy them."""
         return sorted({name for names in self.sources.values() for name in names})
 
 
 class CopyPage(NamedTuple):
-    """The result of copying one page of a server's records to the replicas that lack them: the amounts copied, and
-    the cursor of the next page.
+    """The result of one step of a repair, which copies a page of one server's records to the replicas that lack them.
+    It says how much was copied, and where the next page starts.
     """
 
     # `seen` is the number of records examined, `sent` the number of copies sent to other nodes, and `size` their total
@@ -159,7 +157,8 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
 
     Return the number of copies sent, the size of the data in bytes, and the keys that could not be copied.
     """
-    # A key cannot be copied if a client has written it in the meantime. Its replicas then have to be compared again.
+    # A key is not copied if a client has written it since its replicas were compared. The replicas of such a key
+    # have to be compared again.
     sent = size = start = 0
     refused: list[RecordKey] = []
     count = FIRST_VALUES
@@ -171,7 +170,8 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
         for copies, record in zip(batch, records, strict=True):
             fence = max(copies.fence, record.fence)
             if record.stamp != copies.stamp and record.stamp < fence:
-                # The key has changed since its replicas were compared.
+                # A client has written this key since its replicas were compared, so do not copy it now.
+                # It has to be compared again.
                 refused.append(copies.key)
                 continue
             for name in copies.targets:
@@ -197,8 +197,9 @@ def next_count(count: int, size: int) -> int:
 
 
 def _read_values(missing: Sequence[_MissingCopies]) -> Operation[list[Record]]:
-    """Read each record that some replicas lack from a server that has it. Return the records
-    in the order of ``missing``.
+    """Fetch the records that have to be copied to replicas that lack them.
+
+    Each item of ``missing`` names a key and a server that has its record. The records are returned in the same order.
     """
     asked: defaultdict[str, list[int]] = defaultdict(list)
     for index, copies in enumerate(missing):
@@ -255,9 +256,12 @@ def _replies(answers: Mapping[str, Any], kind: type[T]) -> dict[str, T]:
 
 
 def _enough(map: StoreMap, sets: Sets, targets: Iterable[str], states: Mapping[str, str]) -> bool:
-    """Return whether enough replicas have accepted a request that was sent to repair one key."""
-    # Enough means every node in `targets`, plus a write quorum of each replica set in `sets`. `states` maps each node
-    # that accepted the request to its state; nodes that lost their data do not count towards a quorum.
+    """Return whether a request to repair one key has been accepted by all nodes in ``targets`` and by a write
+    quorum of the key's replicas.
+    """
+    # Two conditions must hold: every node in `targets` has accepted, and so has a write quorum of each
+    # replica set in `sets`. `states` maps each node that accepted to its state. Nodes that have lost their
+    # data do not count towards a quorum.
     voted = {name for name, state in states.items() if _has_vote(state)}
     return set(targets) <= states.keys() and all(len(voted.intersection(names)) >= map.write for names in sets)
 
@@ -275,8 +279,10 @@ def _has_vote(state: str) -> bool:
 
 
 def deliver_page(map: StoreMap, holder: str, name: str, cursor: int) -> Operation[CopyPage]:
-    """Deliver one page of hinted handoff: send the server ``name`` writes that it missed, which the
-    server ``holder`` kept for it while it was unavailable. After their delivery, they are deleted from ``holder``.
+    """Send the server ``name`` one page of the writes that it missed while it was unavailable (hinted handoff).
+
+    The server ``holder`` has kept these writes on its behalf. They are deleted from ``holder``
+    once they have been delivered.
     """
     scanned: ScanReply = yield from send(holder, ReadHints(name, cursor, PAGE))
     hints = [hint for hint in scanned.records if any(name in names for names in map.sets(hint[0].partition))]

@@ -18,12 +18,13 @@ UNMARKED = "lost its memory, or is new"
 class NodeStatus(NamedTuple):
     """The status of one node (server) of a replicated key-value store.
 
-    ``state`` is "serving", "behind" (it missed writes), "empty" (it lost its data), or a text that says why the state
-    is unknown. ``age_s`` is the number of seconds since a comparison with the other nodes last showed that it had all
-    its data. ``hinted`` names the unavailable nodes for which it holds writes to deliver later. ``trouble`` says why it
-    does not answer, rejects writes, or loses values; it is empty if nothing is wrong. ``synced`` is True if
-    acknowledged writes survive a restart of the node, and None if that is unknown. ``evicts`` is its policy for
-    evicting keys when its memory is full; empty if it never evicts any.
+    - ``state``: "serving", "behind" (it missed writes), "empty" (it lost its data), or a text that says
+      why the state is unknown.
+    - ``age_s``: how many seconds ago a comparison with the other nodes last showed that this node had all its data.
+    - ``hinted``: the unavailable nodes for which this node holds writes to deliver later.
+    - ``trouble``: why the node does not answer, rejects writes, or loses values. Empty if nothing is wrong.
+    - ``synced``: True if acknowledged writes survive a restart of the node, and None if that is unknown.
+    - ``evicts``: the node's policy for evicting keys when its memory is full. Empty if it never evicts any.
     """
 
     name: str
@@ -107,7 +108,8 @@ def unready_nodes(maintainer: StoreMaintainer, map: StoreMap) -> dict[str, str]:
     """Return the store's servers that are not ready, each with the reason. As long as there are any, no
     other server may be stopped.
     """
-    # `maintainer` must have probed the nodes already. An empty result means that any one node can safely be stopped.
+    # `maintainer` must have completed a health check of the servers already. An empty result means that any one
+    # server can safely be stopped.
     diagnosis, replies = maintainer.diagnosis, maintainer.replies
     missed = {node for reply in replies.values() for node in reply.hinted}
     found: dict[str, str] = {}

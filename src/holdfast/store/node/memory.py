@@ -6,7 +6,9 @@ from collections.abc import Callable, Iterable
 
 
 class MemoryKeyValues:
-    """Keys and values in memory, for store servers in tests and in the simulator."""
+    """In-memory storage for the keys and values of one server of the key-value store, used in
+    tests and in the simulator.
+    """
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
         self._now_ms = now_ms

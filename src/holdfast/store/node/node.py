@@ -184,9 +184,9 @@ class StoreNode:
         return first
 
     def _queue(self, key: RecordKey) -> dict[int, int]:
-        """Return the clients that are queued to update ``key`` one after another.
+        """Return the queue of clients that are waiting for their turn to update ``key``.
 
-        The result maps each client's id, in queue order, to the time at which its place in the queue expires.
+        The result maps each client's id to the time at which its place in the queue expires, and is in queue order.
         """
         numbers = [int(number) for number in (self._storage.get(TURNS, stored_key(key)) or b"").split()]
         return dict(zip(numbers[::2], numbers[1::2], strict=True))
@@ -271,8 +271,9 @@ class StoreNode:
         """Check that a request is meant for the store that this server belongs to, and that its sender's list of the
         store's servers is not outdated.
         """
-        # If the check fails, return a `NodeRefusal`. Otherwise return the status record (marker) that this server keeps
-        # about itself. If the sender has a newer list of servers, save that list's version (`epoch`) in the record.
+        # This returns a `NodeRefusal` if the check fails, and otherwise this server's status record (its marker).
+        # The record includes the version (`epoch`) of the store's list of servers, which is updated if the
+        # request carries a newer one.
         data = self._storage.get(ITSELF, _MARKER)
         if data is None:
             return NodeRefusal(UNKNOWN_NODE)

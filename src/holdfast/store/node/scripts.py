@@ -125,13 +125,13 @@ def _script(body: str) -> Script:
 # of its list of nodes). Any script may refuse a request with the reply {'-', why, detail}. It replies {'L', data} if it
 # finds data in the format of another release of holdfast.
 
-# This script writes records to a node. Its keys are the node's status record and then the records to write. Its
-# arguments are the store's ID, the version of its node list, and then the new records in the order of their keys. It
-# replies with the node's state, a letter for each record, and the highest version stamp of each rejected record. The
-# letter is k if the record was stored, n if the node has a newer one, and f if a fence (a minimum version for writes)
-# forbids it. Most requests simply overwrite one value, with no fence and with the node list that the node already
-# knows. `_PLAIN_WRITE` is a fast path for them. It runs before the Lua functions in `_BASE` are defined, because
-# defining them takes longer than the write itself. For all other requests it does nothing.
+# The write script stores records on a node. KEYS are the node's status record, followed by the records to write. ARGV
+# are the store's ID, the version of its node list, and the new records in the order of KEYS. The reply has the node's
+# state, one letter per record, and the highest version of each rejected record. The letter is "k" if the record was
+# stored, "n" if the node has a newer one, and "f" if its version is below the key's fence (the minimum version for
+# writes). `_PLAIN_WRITE` is the script's fast path for the most common request: overwriting one value, with no fence
+# and an unchanged node list. It does nothing for other requests. It runs before the Lua functions in `_BASE` are
+# defined, because defining them takes longer than the write itself.
 _PLAIN_WRITE = r"""
 if #KEYS == 2 and string.byte(ARGV[3], 2) == 0 then
   local call, unpack, new = redis.call, struct.unpack, ARGV[3]
@@ -190,9 +190,9 @@ return reply
 """,
 )
 
-# This script raises a record's fence, so that the node refuses writes to the record with a lower version stamp. Its
-# Redis keys are those of the node's state and of the record. Its arguments are the store's ID, the version of the
-# store's node list, and the new fence. It replies with the node's state, a letter for the outcome, and the record.
+# This script makes the server refuse all writes to a record whose version stamp is below a given minimum, called the
+# fence. Keys: the server's state, and the record. Arguments: the store's ID, the version of the store's server list,
+# and the new fence. Reply: the server's state, a letter for the outcome, and the record.
 RAISE_FENCE = _script(r"""
 local state, refusal = admit()
 if not state then return refusal end
@@ -208,9 +208,9 @@ write(KEYS[2], data)
 return {state, 'k', data}
 """)
 
-# This script adds a client to the queue of clients that are waiting to update a key, or renews its place there. Keys:
-# the queue. Arguments: the client's id, and how many milliseconds its place lasts if it is first in the queue, and if
-# it is not. Reply: the number of clients ahead of it.
+# This script queues a client that is waiting to update a key, or renews its place in that queue. KEYS[1] is the queue.
+# The arguments are the client's id and two expiry times for its place, in ms: one applies if the client is first in the
+# queue, and the other if it is not. The reply is the number of clients ahead of it.
 TAKE_TURN = _script(r"""
 local now, queue, ahead = milliseconds(), {}, nil
 for client, ends in string.gmatch(call('GET', KEYS[1]) or '', '(%d+) (%d+)') do
@@ -240,11 +240,11 @@ end
 return ahead == 0 and 1 or 0
 """)
 
-# This script stores hints, which are writes that this node keeps for another node that missed them (hinted handoff). It
-# returns how many it stored. Its keys are this node's state record, the hints for the other node, and the set of nodes
-# that have hints here. Its arguments are ORIGIN (the store's id and the version of its node list), the other node's
-# name, and each hint's Redis key and record. Running out of memory is not reported as an error, because that would also
-# fail the ordinary writes in the same batch.
+# This script stores hints: writes that this node keeps for another node that missed them (hinted handoff). It returns
+# how many it stored. KEYS are this node's status record, the hash of hints for the other node, and the set of nodes
+# that have hints here. ARGV starts with ORIGIN (the store's id and the version of its node list) and the other node's
+# name. The Redis key and record of each hint follow. If Redis is out of memory, the script reports no error, because
+# that would also fail the ordinary writes in the same batch.
 STORE_HINTS = _script(r"""
 local state, refusal = admit()
 if not state then return refusal end
@@ -264,11 +264,11 @@ end
 return kept
 """)
 
-# This script reports the health of a node. Its keys are the node's status record, the set of other nodes for which
-# it keeps missed writes (hints), and a key that never exists, which is used to test whether writes work. Its
-# arguments are the key prefix of the hints, and 1 to ask for the eviction policy. It returns the status record, the
-# server's time, its run ID, its error message if it refuses writes, its uptime in seconds, its eviction policy, and
-# the nodes for which it keeps hints.
+# This script reports the health of one node of the store. KEYS[1] is the node's status record. KEYS[2] is the set of
+# other nodes for which it keeps hints (writes that those nodes missed). KEYS[3] never exists, and is used to test
+# whether writes work. The arguments are the key prefix of the hints, and 1 to ask for the eviction policy. The reply
+# contains the status record, the server's time, its run ID, its error message if it refuses writes, its uptime in
+# seconds, its eviction policy, and the nodes for which it keeps hints.
 PROBE = _script(r"""
 local tried = redis.pcall('SET', KEYS[3], '', 'XX') -- changes nothing, but fails whenever other writes would
 local refuses = type(tried) == 'table' and tried.err or ''
@@ -292,9 +292,9 @@ end
 return reply
 """)
 
-# This script adds a server to the store by writing the server's status record, which is the script's only key. The
-# arguments are the store's ID, the version of its node list, the node's initial state, and an ID for the node's data.
-# It returns the status record.
+# This script adds a server to the key-value store, by writing a status record on that server. KEYS[1] is the key of the
+# record. The arguments are the store's ID, the version of the store's server list, the server's initial state, and an
+# ID that changes whenever the server loses its data. The script returns the status record.
 JOIN = _script(r"""
 local data, epoch, compared = call('GET', KEYS[1]), ARGV[2], string.format('%.0f', milliseconds())
 if data then
@@ -307,10 +307,11 @@ end
 return write_marker(ARGV[1], epoch, ARGV[3], ARGV[4], run, compared)
 """)
 
-# This script changes the state of a node, for example from empty to serving. Its only key is the node's status record.
-# The arguments are the store's ID, the version of its node list, the expected ID of the node's data, the new state, a
-# new ID for the data (or ''), and how long ago the data was last complete (or ''). It returns 1 on success, and 0 if
-# the ID does not match because the node has lost its data meanwhile.
+# This script changes the state of a store's node, for example from empty to serving. KEYS[1] is the node's
+# status record. The arguments are the store's ID, the version of its node list, the node's expected incarnation,
+# the new state, a new incarnation (or ''), and how long ago the node's data was last complete (or ''). An
+# incarnation is an ID that changes whenever the node loses its data. The script returns 1 on success, and 0 if
+# the incarnation is not the expected one.
 CHANGE_STATE = _script(r"""
 local state, incarnation, compared = admit()
 if not state then return incarnation end
@@ -397,9 +398,9 @@ end
 return dropped
 """)
 
-# This script deletes stored values that this node is no longer responsible for, and returns how many it deleted. Its
-# keys are the node's status record, then the values' keys. Its arguments are ORIGIN (the store's id and the version of
-# its node list), then the version stamp of each value.
+# This script deletes stored values that this node is no longer responsible for, and returns how many it deleted. KEYS
+# are the node's status record, followed by the keys of the values to delete. ARGV is ORIGIN (the store's id and the
+# version of its node list), followed by the version stamp of each value.
 DROP_RECORDS = _script(r"""
 local state, refusal = admit()
 if not state then return refusal end

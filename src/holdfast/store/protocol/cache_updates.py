@@ -42,7 +42,11 @@ change cannot replace it unseen. The writer stays above those of imported values
 def update(
     run: OperationRun, key: RecordKey, change: Callable[[Record, WriteStamp], Record | None]
 ) -> Operation[Record | None]:
-    """Replace the value of a key in a cache by the result of the function ``change``."""
+    """Read, modify and write the value of ``key``, using the function ``change`` to compute the new value. Retry if
+    another client changes the key in between.
+
+    This is for stores that have no quorums to order concurrent updates, such as caches.
+    """
     # `change` receives the key's newest record and the version stamp to give the new record. It may be called several
     # times. If it returns None, nothing is written, and this function returns None.
     tries = 0
@@ -50,8 +54,8 @@ def update(
         first, records = yield from _read_copies(run, key)
         present, newest = records[first], max(records.values(), key=lambda record: record.stamp)
         if present.stamp < newest.stamp:
-            # The first of the key's replicas decides between concurrent updates, but it does not have the newest value
-            # yet. Bring it up to date before changing the value.
+            # Updates of a key go to its first replica (`first`), which decides between concurrent ones. That replica's
+            # value is out of date, so write the newest value to it before applying the change.
             if newest.stamp < present.fence:
                 newest = newest._replace(stamp=run.context.next_stamp(present.highest))
             yield from _write_to(run, first, key, newest)
@@ -140,8 +144,8 @@ class _CopiesPoll(ReadPoll):
 
     def _count(self, name: str, replies: Sequence[Any]) -> None:
         super()._count(name, replies)
-        # Also count the records from nodes that may have missed writes. That is safe, because only
-        # the newest record is used.
+        # Also use the replies of servers that may have missed writes. An outdated value from such a server does no
+        # harm, because the newest value wins.
         for node, keys, records in self._fallback:
             self._add(node, keys, records)
         self._fallback.clear()
@@ -158,10 +162,13 @@ class _CopiesPoll(ReadPoll):
 class _NodeWrite(QuorumPoll):
     """A write of one value to one server."""
 
-    # `accepted` is None until the node has answered. `unknown` is true if an earlier attempt got no reply. In that case
-    # a refusal is inconclusive, because the node may have accepted the earlier attempt.
+    # `accepted` is None until the server has answered. `unknown` is true if an earlier attempt at this
+    # write got no reply. The server may have accepted that attempt, so a refusal of the retry does not
+    # prove that nothing was written.
 
-    patience = PATIENCE  # wait longer than usual, since a retry may not reveal whether the first attempt succeeded
+    # Wait longer than usual for the reply to this write. If it timed out and was sent again, the second reply might not
+    # show whether the first attempt had succeeded.
+    patience = PATIENCE
 
     def __init__(self, name: str, key: RecordKey, record: Record) -> None:
         super().__init__()
@@ -173,8 +180,8 @@ class _NodeWrite(QuorumPoll):
 
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
-        # If the store's list of nodes has changed since the write began, a different node may now be responsible for
-        # the key, so treat the write as refused.
+        # `accepted` is None while the write's outcome is unknown. Set it to False (refused) if the store's node list
+        # (`map`) has changed since the first attempt, because a different node may now be responsible for the key.
         self.accepted = None if self._began_with in (None, map) else False
         self._began_with = self._began_with or map
 

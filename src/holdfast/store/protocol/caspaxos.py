@@ -44,14 +44,14 @@ class ConditionalWrite:
 
     @property
     def may_be_stored(self) -> bool:
-        """Whether an earlier, failed attempt at this conditional write may nevertheless have
-        stored the value on some server.
+        """Whether some server may have stored the new value during an earlier attempt at this conditional write, even
+        though that attempt failed.
         """
         return bool(self._tried)
 
     def refused(self, stamp: WriteStamp, votes: VoteCount) -> None:
-        """Record that the attempt to write this value with the version ``stamp`` was refused. ``votes`` holds the
-        servers' replies to that attempt.
+        """Record that an attempt to carry out this write failed to get a quorum. ``stamp`` is the version that the
+        attempt used, and ``votes`` holds the servers' replies.
         """
         # A failed attempt may still have stored the value on some nodes, so remember its version stamp, unless it
         # is certain that no node did.
@@ -76,13 +76,13 @@ class ConditionalWrite:
 
 
 def read(run: OperationRun, key: RecordKey, highest: WriteStamp, token: int | None = None) -> Operation[Record]:
-    """Read the newest record of ``key`` from a quorum of the store's servers, using CASPaxos.
+    """Read the newest record of ``key`` from a quorum of the store's servers, using the CASPaxos consensus protocol.
 
-    ``highest`` is the highest version seen for the key so far. Raise `StaleToken` if the key was used with a higher
-    fencing token than ``token``.
+    ``run`` is the operation in progress, which sends the requests. ``highest`` is the highest version seen for the key
+    so far. Raise `StaleToken` if the key was already used with a fencing token higher than ``token``.
     """
-    # If `token` differs from the one that the record was written with, the record is rewritten with it, so that later
-    # writes with a lower fencing token are refused.
+    # If the caller passes a fencing `token` that differs from the one stored with the record, this read also rewrites
+    # the record under `token`. Later writes with a lower token are then refused.
     context = run.context
     while True:
         fence = context.next_stamp(highest, token)
@@ -105,11 +105,11 @@ def read(run: OperationRun, key: RecordKey, highest: WriteStamp, token: int | No
 
 
 def write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest: WriteStamp) -> Operation[Record]:
-    """Write ``change`` to ``key`` only if the key's newest value meets the condition in ``change``,
-    using the CASPaxos protocol.
+    """Perform the conditional write ``change`` on ``key``, using the CASPaxos protocol. Nothing is written unless the
+    key's newest value meets the write's condition.
 
-    ``highest`` is the highest version stamp known for the key. Raise `StaleToken` if the key has already been used with
-    a higher fencing token than this write has.
+    ``highest`` is the highest version stamp known for the key. Raises `StaleToken` if the key has already been used
+    with a higher fencing token than that of this write.
     """
     try:
         return (yield from _write(run, key, change, highest))
@@ -145,7 +145,7 @@ def _write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest:
             if votes.won:
                 return record
         yield from run.pause()
-        # The attempt lost against other clients that wrote the key. Read the key's version stamps again, so that the
-        # next attempt can use a higher one.
+        # This attempt failed because another client wrote the key concurrently. Read the key's current versions from
+        # the servers, so that the next attempt can use a higher one.
         (heads,) = yield from run.read([key], heads=True)
         highest = highest_stamp(heads.values(), votes.highest)

@@ -59,14 +59,15 @@ def copy_in(
             stamp = WriteStamp(highest.token, highest.counter + 1, writer)
             records.append((key, Record(stamp, value, now_ms if value is None else expires_ms)))
         elif any(record.stamp != newest.stamp for record in present.values()):
-            # The replicas of this key disagree, perhaps after an interrupted write. Write the newest version back to
-            # them, as read repair does.
+            # The replicas have different versions of this key, perhaps because a write was interrupted. Repair them by
+            # writing the newest version back.
             sent.append(index)
             records.append((key, newest))
     if records and not rules.dry:
         for index, votes in zip(sent, (yield from run.write(records)), strict=True):
             if outcomes[index] == WRITTEN and (votes.overtaken or not votes.won):
-                # A client, or another import, has written this key, so its value is kept instead of this one.
+                # A client or another import wrote this key in the meantime. Report that its value was kept, and that
+                # the imported value was not written.
                 outcomes[index] = KEPT
     return outcomes
 

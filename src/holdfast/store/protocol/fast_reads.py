@@ -30,8 +30,8 @@ MOST_MARKERS = 64
 class FastReads:
     """The fast read path of a store that is configured as a cache, where one server's answer per key is enough."""
 
-    # With `spread`, reads are spread over a key's nodes, and fast nodes are asked more often. Without it, a key is
-    # always read from the same node.
+    # If `spread` is true, reads of a key are distributed over its replicas, favouring the fast ones. Otherwise a key is
+    # always read from the same replica.
 
     def __init__(self, registers: RegisterProtocol, health: NodeHealth, *, spread: bool) -> None:
         self._registers, self._health, self._spread = registers, health, spread
@@ -81,8 +81,9 @@ class FastReads:
     def get_many(
         self, until: float, keys: Mapping[K, bytes], now_ms: int, found: dict[K, bytes]
     ) -> Operation[dict[K, bytes]]:
-        """Read each of ``keys`` from a single server, and add the values to ``found``. Return the keys that could not
-        be read this way, which the caller must read from a quorum.
+        """Read each of ``keys`` from only one of the servers that store it, and add the values to ``found``.
+
+        Return the keys for which this failed. The caller must read those from a quorum of servers.
         """
         map, health = self._registers.map, self._health
         health.count_request()
@@ -115,12 +116,14 @@ class FastReads:
         return {key: keys[key] for group, _ in groups.values() for key in group}
 
     def _valid(self, map: StoreMap, name: str, answer: Any) -> ValuesReply | None:
-        """Return the reply in ``answer`` from the server ``name`` if a cache read can rely on it alone.
+        """Return the reply of the server ``name`` to a read, provided that it can be trusted
+        without asking another replica.
 
-        Return None if the request failed, or if the server may have missed writes or does not match ``map``,
-        the current list of nodes.
+        ``answer`` is that server's list of replies, or an exception. Return None if the request failed, if the server
+        may have missed writes, or if its version of the store's node list differs from ``map``.
         """
-        # Check the node's health again: if it refused a write while this read was under way, its value may be stale.
+        # The node was healthy when this read was sent, but check again. If it has refused a write since then, the value
+        # that it returned may be stale.
         reply: Any = None if isinstance(answer, Exception) or not self._health.is_current(name) else answer[0]
         if type(reply) is not ValuesReply or reply.marker is None or map is not self._map:
             return None

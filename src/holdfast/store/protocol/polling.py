@@ -70,15 +70,16 @@ class PollingContext:
             self.given_up = frozenset(name for name in self.map.servers if not self.health.is_well(name))
 
     def try_s(self, keys: Iterable[RecordKey], needed: int) -> float | None:
-        """Return a reduced timeout in seconds for an operation on ``keys`` whose servers have stopped answering, or
-        None if the normal timeout applies.
+        """Return the timeout in seconds for an operation on ``keys``, or None if the normal timeout applies.
 
-        ``needed`` is the number of servers that must answer for each key.
+        The timeout is shorter if servers that store these keys have stopped answering, so that the operation does not
+        wait long for them. It also depends on whether each key still has ``needed`` responding servers, the number
+        that the operation requires.
         """
-        # If all servers of these keys are responding, the result is None, for no special limit. If some are not but
-        # `needed` others remain, it is `PARTLY_S`. If too few remain, the operation gets the short timeout `TRIAL_S` to
-        # find out whether they are back. Once such a trial has failed, only one operation every `TRIAL_EVERY_S` seconds
-        # gets that timeout, and the others get 0.
+        # The result is None if all servers that store these keys are responding. It is `PARTLY_S` if some are not,
+        # but at least `needed` are. With fewer than that, it is `TRIAL_S`, a short timeout for testing whether the
+        # servers are back. After such a test has failed, it is repeated only every `TRIAL_EVERY_S` seconds, and
+        # the result is 0 in between.
         self.given_up = frozenset(name for name in self.given_up if not self.health.is_well(name))
         sets = [names for key in keys for names in self.map.sets(key.partition)] if self.given_up else []
         if all(len(set(names) - self.given_up) >= needed for names in sets):
@@ -95,9 +96,11 @@ class PollingContext:
         return OperationRun(self, until)
 
     def next_stamp(self, highest: WriteStamp, token: int | None = None) -> WriteStamp:
-        """Return the version for a new write, higher than all earlier ones.
+        """Return the version for a new write to a key. It is higher than ``highest``, the highest
+        version seen for that key.
 
-        Raise `StaleToken` if the key was used with a higher fencing token.
+        ``token`` is the writer's fencing token, if any. Raise `StaleToken` if the key was
+        already used with a higher one.
         """
         if token is None:
             token = highest.token
@@ -109,15 +112,18 @@ class PollingContext:
         return WriteStamp(token, highest.counter + 1, self.new_writer())
 
     def rewritten(self, record: Record, stamp: WriteStamp) -> Record:
-        """Return a copy of ``record`` with the later version ``stamp``, so that the same value can be
-        written to the servers again.
+        """Return a copy of ``record`` that has the same value but the newer version ``stamp``, for writing that
+        value to the servers again.
         """
-        # For a deleted key, the rewritten tombstone gets the current time, so that all nodes keep it equally long.
+        # A record without a value is a tombstone, whose `expires_ms` holds the time of the deletion. Reset that to now,
+        # so that all nodes keep the tombstone equally long.
         expires_ms = self.wall_ms() if record.value is None else record.expires_ms
         return Record(stamp, record.value, expires_ms, stamp)
 
     def new_writer(self) -> int:
-        """Return a random number that identifies one write."""
+        """Return a random writer ID for a new write. It becomes part of the write's version, to
+        tell concurrent writes apart.
+        """
         return client_writer(self.random())
 
 
@@ -197,10 +203,11 @@ class OperationRun:
         yield Round(NO_REQUESTS, _never, max(0.0, min(delay_s, self.left_s)))
 
     def check_reachable(self, keys: Iterable[RecordKey], needed: int) -> None:
-        """Apply the store's option ``fail_fast`` to an operation on ``keys``, each of which needs ``needed`` servers.
+        """Make an operation on ``keys`` fail quickly if their servers are known to have stopped answering. This applies
+        only if the store's option ``fail_fast`` is set.
 
-        If some of their servers have stopped answering, shorten the operation's deadline, or raise `Unavailable` at
-        once. Without that option, do nothing.
+        The operation's deadline is shortened. If fewer than ``needed`` servers still answer for some key, `Unavailable`
+        may be raised at once instead.
         """
         if self.context.given_up:
             try_s = self.context.try_s(keys, needed)
@@ -269,9 +276,10 @@ class OperationRun:
         return self._until - self._health.now()
 
     def failed(self, kind: type[HoldfastError], what: str, poll: QuorumPoll) -> HoldfastError:
-        """Return an exception of the class ``kind`` for an operation that too few servers answered.
+        """Build the exception, of the class ``kind``, for an operation that failed to reach a quorum.
 
-        The message names the store, and says ``what`` happened and why each server's answer is missing from ``poll``.
+        Its message has the store's name, the text ``what``, and the reason why each missing server gave no answer. The
+        reasons come from ``poll``, the failed read or write.
         """
         map = self.context.map
         troubles = {name: poll.troubles.get(name) for name in sorted(poll.lacking)}

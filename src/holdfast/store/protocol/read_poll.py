@@ -30,7 +30,8 @@ from ..data.requests import (
 )
 from ..transport.node_health import NodeHealth
 
-# The stored state of a node changes rarely, but comes with every reply.
+# Every reply from a node includes the node's status record (its marker). That record rarely changes, so cache
+# the result of decoding it.
 _unpack_marker = lru_cache(maxsize=256)(markers.unpack)
 
 _RESULTS = frozenset((RecordsReply, WriteReply, FenceReply))
@@ -87,8 +88,8 @@ class QuorumPoll:
         return {}
 
     def enough(self, answers: Answers) -> bool:
-        """Process the servers' ``answers`` that were not counted yet, and return whether to stop waiting: a quorum has
-        answered, or a server knows a newer list of servers.
+        """Count the new replies in ``answers``, and return whether to stop waiting for more. That is the case once a
+        quorum has answered, or a server reports that this client's list of servers is outdated.
         """
         for name, answer in answers.items():
             if name not in self._counted:
@@ -164,7 +165,7 @@ class ReadPoll(QuorumPoll):
         self._sets = [map.sets(key.partition) for key in self.keys]
         self.found: list[dict[str, Record]] = [{} for _ in self.keys]
         self._pending = dict.fromkeys(range(len(self.keys)))
-        # Answers from nodes that may have missed writes are set aside here. They are used only if
+        # This list holds the answers of nodes that may have missed writes. They may be stale, so they are used only if
         # too few other nodes answer.
         self._fallback: list[tuple[str, Sequence[int], Sequence[Record]]] = []
         self._sent: dict[str, list[int]] = {}
@@ -177,7 +178,7 @@ class ReadPoll(QuorumPoll):
         """Return read requests to additional replicas, by server, because the servers that were asked first
         are slow (hedged requests).
         """
-        # Nodes that were already asked in this attempt of the read are not asked again.
+        # No server is asked twice during the same attempt to read.
         self._health, self._incarnations = health, health.incarnations
         self.troubles.update(health.barred)
         for name in self._poor:
@@ -236,8 +237,8 @@ class ReadPoll(QuorumPoll):
         A loss is assumed if this client has seen the server in use, but the state that it now reports
         (``marker``) is that of a new server.
         """
-        # The replies of such a server do not count towards a quorum until the store's background maintenance has
-        # examined it.
+        # Replies from a server that seems to have lost its data do not count towards a quorum until a background health
+        # check has examined that server.
         if marker.began_as != NEW or self._incarnations.get(name, marker.incarnation) == marker.incarnation:
             return True
         self.troubles[name] = ForgotData(f"node {name} seems to have lost its data")
@@ -248,26 +249,25 @@ class ReadPoll(QuorumPoll):
             found = self.found[index]
             found[name] = record
             sets, needed = self._sets[index], self._map.read
-            # A key that is being moved needs a quorum in both its old and its new set of nodes. Any other key has only
-            # one set, and no other nodes were asked, so counting the answers is enough.
+            # The read of a key is complete once a quorum has answered. A key that is being moved between nodes has
+            # two sets of replicas, old and new, and needs a quorum in each. Otherwise all answers come from one set,
+            # so it is enough to count them.
             if len(found) >= needed and (len(sets) == 1 or all(len(found.keys() & names) >= needed for names in sets)):
                 self._pending.pop(index, None)
 
     def end(self) -> None:
         """Stop waiting for the servers that have not answered yet."""
-        # If there is no quorum yet, fall back on the replies that were set aside because their
-        # nodes may have missed writes.
         silent = self._sent.keys() - self._counted
         self._poor |= silent
         super().end()
-        # If the store is used as a cache, a node that has missed writes may return a stale value. Before falling back
-        # on such a reply, give the nodes that have not answered one more chance.
+        # Some replies were set aside because their nodes may have missed writes. In a store that is used as a cache,
+        # such a reply can be stale, so give the nodes that have not answered one more chance before using it.
         waits = bool(silent) and not self._map.strict and not self._waited
         self._waited = self._waited or waits
         if self._pending and not waits:
-            # Too few up-to-date nodes have replied, so also use the replies of nodes that may have missed
-            # writes. Unless the store is a cache, those nodes still have every write that they acknowledged, so
-            # they count towards a quorum.
+            # Too few up-to-date nodes have replied, so fall back on the replies of nodes that may have missed writes.
+            # These can count towards a quorum because, except in a store used as a cache, such a node still has every
+            # write that it acknowledged.
             for name, keys, records in self._fallback:
                 self._add(name, keys, records)
         self._fallback.clear()

@@ -58,8 +58,8 @@ class RegisterProtocol:
     ) -> None:
         self._context = PollingContext(map, health, wall_ms=wall_ms, random=random, fail_fast=fail_fast)
         self.wall_ms = wall_ms
-        # Some writes take their version stamp from the clock. This is the counter in the last
-        # such stamp of this client.
+        # Some writes use the current time in microseconds as their version number. This is the last such number that
+        # this client used, so that the next one can be made higher.
         self._last_counter = 0
 
     @property
@@ -83,7 +83,9 @@ class RegisterProtocol:
         return (yield from self.get_many((key,), until, spread=spread))[0]
 
     def get_many(self, keys: Sequence[bytes], until: float, *, spread: bool = False) -> Operation[list[Record]]:
-        """Return the newest value of each key."""
+        """Read ``keys`` from a quorum of their replicas, and return the newest record of each key.
+        ``until`` is the deadline.
+        """
         record_keys, run = self._record_keys(keys), self._context.begin(until)
         found = yield from run.read(record_keys, spread=spread)
         newest = [_newest(records) for records in found]
@@ -180,11 +182,10 @@ class RegisterProtocol:
         always: bool = False,
     ) -> Operation[Record | None]:
         """Replace the value of a key by what the function ``change`` returns for it, in one atomic step."""
-        # `change` receives the current record, or None if the key has no value, and may be called several
-        # times. If it returns None, nothing is written and the result is None; otherwise the result is the new
-        # record. Pass `always=True` if `change` never returns None, which saves a round trip. If the store is
-        # configured as a cache (its quorums need not overlap), the update is atomic unless one of the key's
-        # nodes has just failed or come back.
+        # `change` is called with the current record, or with None if the key has no value. It may be called several
+        # times. This method returns the new record, or writes nothing and returns None if `change` returns None. If
+        # `change` never does that, pass `always=True` to save a round trip. In a store that is configured as a cache,
+        # the update may not be atomic just after one of the key's nodes has failed or come back.
         if self.map.strict and self.map.replicas > 1:
             highest = NONE
             if not always:
@@ -264,8 +265,9 @@ class RegisterProtocol:
                     if votes.overtaken or votes.lost:
                         late[index] = votes.highest
                         if self.map.strict and not votes.nowhere:
-                            # Some node may have stored this failed write before another client overwrote it. Simply
-                            # writing again could apply it twice, so finish it as a conditional write (CASPaxos).
+                            # The write failed, but a node may have stored it before another client overwrote
+                            # it. A plain retry could then apply it twice, so retry it as a conditional write
+                            # (using the CASPaxos protocol).
                             change = caspaxos.ConditionalWrite(records[index].value, records[index].expires_ms)
                             change.refused(records[index].stamp, votes)
                             records[index] = yield from caspaxos.write(run, keys[index], change, late.pop(index))

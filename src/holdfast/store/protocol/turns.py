@@ -26,10 +26,10 @@ PAUSE_S, MOST_PAUSE_S = 0.001, 0.02
 
 
 class Turn(NamedTuple):
-    """A client's place in a queue for updating ``key``.
+    """A client's place in the queue of clients that want to update ``key`` in the key-value store. They take turns, so
+    that their writes do not conflict.
 
-    Clients that update the same key take turns, so that their writes do not conflict. ``node`` is the
-    server that keeps the queue.
+    ``node`` is the server that keeps the queue, and ``client`` identifies the client in it.
     """
 
     node: str

@@ -81,9 +81,9 @@ class VoteCount:
     def count(self, name: str, outcome: str, highest: WriteStamp | None, *, has_vote: bool) -> None:
         """Count the reply of the server ``name`` towards the quorum of a write.
 
-        ``outcome`` says whether the server accepted or refused the write. ``highest`` is the highest version stamp that
-        it reported for the key, if any. ``has_vote`` is false for a server that is new or has lost its data, whose
-        acceptance does not count.
+        ``outcome`` says whether the server accepted or refused the write. ``highest`` is the newest version of the key
+        that the server reported, if any. ``has_vote`` is false if the server is new or has lost its data; an acceptance
+        by such a server is not counted.
         """
         if highest is not None:
             self.highest = max(self.highest, highest)
@@ -146,8 +146,9 @@ class WritePoll(QuorumPoll):
         if away:
             self._send_if_needed(away)
         if self._first:
-            # A server that is out of memory refuses writes, but accepts deletions. So send it the request anyway, and
-            # also ask another server to keep a copy for later delivery to it (hinted handoff).
+            # The servers in `health.refusing` are out of memory. They still get the request, since they
+            # accept deletions. In case they refuse it, another server also keeps a copy to deliver to
+            # them later (hinted handoff).
             for name in health.refusing.intersection(self._sent):
                 away.setdefault(name, []).extend(self._sent[name])
         requests: dict[str, list[NodeRequest]] = {}
@@ -161,8 +162,10 @@ class WritePoll(QuorumPoll):
         return requests
 
     def _send_if_needed(self, away: dict[str, list[int]]) -> None:
-        """Send a write to servers that seem unavailable (``away``) after all, if it cannot
-        reach a quorum without them.
+        """Include servers that seem unavailable in this write, for each record that cannot reach a quorum without them.
+
+        ``away`` maps each such server to the indexes of the records that it would otherwise not be
+        sent. It is updated in place.
         """
         for index in {index for indexes in away.values() for index in indexes}:
             votes = self.votes[index]
@@ -182,9 +185,9 @@ class WritePoll(QuorumPoll):
         for index in indexes:
             record = self.records[index]
             others = self._map.spares(record[0].partition)
-            # A write for an unavailable server is normally kept by a server that is not a replica of the key. In a
-            # store that is configured as a cache, the key's other replicas may keep it too, because clients must learn
-            # that the server missed a write.
+            # `others` lists the servers that could hold this write until the unavailable server returns. Normally these
+            # are the servers that are not replicas of the key. In a store used as a cache, the key's other replicas
+            # qualify too, because clients must be able to find out that a write was missed.
             if not self._map.strict:
                 others = (*others, *(other for other in self.votes[index].names if other != name))
             able = (other for other in others if other not in health.refusing and not health.is_away(other))
@@ -209,8 +212,9 @@ class WritePoll(QuorumPoll):
         for index, outcome, highest in zip(indexes, reply.outcomes, reply.highest, strict=True):
             votes = self.votes[index]
             if outcome == FENCED and not self._map.strict:
-                # FENCED normally means that the node refused the write as outdated. In a store that is configured as a
-                # cache, it only means that the node already has something newer for the key (see `cache_updates`).
+                # A node answers FENCED if it refuses a write as outdated. In a store that is used as a cache
+                # (not `strict`), that is not a failure: it only means that the node already has newer data for
+                # the key (see `cache_updates`).
                 outcome = NEWER
             votes.count(name, outcome, highest, has_vote=has_vote)
             if votes.won or votes.lost:
@@ -231,12 +235,12 @@ class WritePoll(QuorumPoll):
 
 
 class FencePoll(QuorumPoll):
-    """The prepare phase of a conditional write: a request to a key's replicas to reject writes older
-    than the version ``fence``.
+    """The first phase of a conditional write (the prepare phase in Paxos): a request that asks a key's replicas to
+    reject, from now on, any write with a version below ``fence``.
     """
 
-    # The request succeeds once a write quorum of the servers has agreed. `promised` maps each server that agreed to its
-    # current record for the key.
+    # This phase succeeds once a write quorum of the replicas has promised to reject older writes. The attribute
+    # `promised` maps each of these replicas to the record that it currently has for the key.
 
     def __init__(self, key: RecordKey, fence: WriteStamp) -> None:
         super().__init__()
@@ -263,8 +267,10 @@ class FencePoll(QuorumPoll):
 
     @property
     def newest(self) -> tuple[Record, bool]:
-        """A pair: the key's newest record among the servers that have promised to refuse older writes, and whether all
-        of these servers have that record.
+        """A tuple of the newest record that the replicas returned for the key, and whether they all
+        returned that same record.
+
+        Only replicas that have promised to reject older writes are considered.
         """
         newest = max(self.promised.values(), key=lambda record: record.stamp)
         return newest, all(record.stamp == newest.stamp for record in self.promised.values())

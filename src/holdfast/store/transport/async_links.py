@@ -58,7 +58,8 @@ class AsyncStoreLink:
 
     def __init__(self, servers: NodeServers, newer_map: Callable[[int], Awaitable[StoreMap]]) -> None:
         """Set up the connections to a store's ``servers`` without any I/O. Each one is opened on first use."""
-        # `newer_map` returns the latest store map. It is called when a node reports that the present map is outdated.
+        # `newer_map` fetches the latest list of the store's servers. It is called when a server reports that this
+        # client's list is outdated.
         self._servers, self._newer_map = servers, newer_map
         self._start()
 

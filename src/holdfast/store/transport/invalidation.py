@@ -16,7 +16,9 @@ from .servers import NodeServers
 
 
 class InvalidationSubscription(NodeSubscription[str]):
-    """A subscription to reports of written keys, which removes these keys from a cache."""
+    """A subscription to Redis's client-side caching invalidation messages. When a server reports that a key was
+    written, the key is removed from the local cache.
+    """
 
     log = get_logger("holdfast.store")
     ping_s = 2.0

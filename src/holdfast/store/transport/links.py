@@ -173,7 +173,9 @@ class StoreLink:
     """The connections of one process to the servers of a store, shared by all threads."""
 
     def __init__(self, servers: NodeServers, newer_map: Callable[[int], StoreMap]) -> None:
-        """Set up the connections to a store's ``servers``. Each connection is opened when it is first used."""
+        """Prepare a connection to each of the ``servers`` of a key-value store, without opening
+        it until it is first used.
+        """
         # `newer_map` returns the store's latest list of nodes. It is called when a node reports that this
         # client's list is outdated.
         self._servers, self._newer_map = servers, newer_map

@@ -83,7 +83,9 @@ class NodeVitals:
         # How many times in a row the circuit breaker has tripped and suspended requests to this server.
         self.openings = 0
         self.try_again_at = 0.0
-        self.is_on_trial = False  # whether one request was let through to test the node
+        # True while the circuit breaker is half-open: one request was let through to see
+        # whether the server has recovered.
+        self.is_on_trial = False
         self.detector = FailureDetector(PROBE_S)
         self.probed_at: float | None = None
         self.suspect_at = math.inf
@@ -280,7 +282,9 @@ class NodeHealth:
         return self._aside_until <= self.now() < self._suspect_from
 
     def order(self, names: Sequence[str]) -> Sequence[str]:
-        """Return these servers with the unavailable and outdated ones moved to the end."""
+        """Return the server ``names`` in the order in which to ask them: servers that are unavailable, or may have
+        missed writes, are moved to the end.
+        """
         if self.all_well:
             return names
         away = self._left_out()

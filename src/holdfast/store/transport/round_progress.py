@@ -34,7 +34,9 @@ BYTES_PER_S = 10e6
 
 
 class RoundProgress:
-    """The progress of requests that were sent to several servers at the same time."""
+    """A tracker for one round of requests, sent to several servers in parallel. It records which servers have answered,
+    and how long to wait for the others.
+    """
 
     # `answers` are the answers so far, by node. `pending` are the nodes that have not answered yet, each with the time
     # when its requests were sent.
@@ -73,7 +75,9 @@ class RoundProgress:
     # The connections call the following methods to report what has happened to the requests.
 
     def sent(self, name: str, size: int = 0) -> None:
-        """Record that requests were sent to a server."""
+        """Record that requests of ``size`` bytes were sent to the server ``name``, and that its reply is now pending.
+        Large requests extend the deadline.
+        """
         self.pending[name] = now = self._health.now()
         if self._late_writes:
             self._must_send.discard(name)
@@ -83,13 +87,15 @@ class RoundProgress:
             self.until = min(self._until, max(self.until, now + self._round.within_s + size / BYTES_PER_S))
 
     def progressed(self, name: str) -> None:
-        """Give a server more time, because it is still transferring data."""
+        """Extend the deadline for replies, because data is still being transferred to or from the server ``name``."""
         if name in self.pending:
             self._transferring.add(name)
             self.until = min(self._until, max(self.until, self._health.now() + self._round.within_s))
 
     def connecting(self, name: str, requests: Sequence[NodeRequest]) -> None:
-        """Record that requests will be sent to a server as soon as its connection is open."""
+        """Record that a connection to the server ``name`` is being opened, and that ``requests`` will be
+        sent to it once it is open.
+        """
         now = self._health.now()
         writes = any(type(request) is WriteRecords for request in requests)
         if writes:
@@ -98,7 +104,7 @@ class RoundProgress:
             until = now + self._health.connect_s(name)
             self.until = min(self._until, max(self.until, until))
             if writes:
-                # Do not finish this batch of requests until the connection to this node is open and the
+                # Keep waiting, even if enough other nodes answer, until this node's connection is open and the
                 # write has been sent to it.
                 self._must_send.add(name)
                 self._connect_until = max(self._connect_until, until)
@@ -116,7 +122,8 @@ class RoundProgress:
         if isinstance(answer, Exception):
             self._has_error = True
         elif name in self._transferring:
-            # The time to transfer much data says nothing about the node's speed, so do not record it.
+            # This request transferred a lot of data, so its duration says nothing about the node's usual latency.
+            # Record only that the node is alive.
             self._health.mark_alive(name)
         else:
             self._health.answered(name, self._health.now() - sent_at)
@@ -133,8 +140,8 @@ class RoundProgress:
             return True
         if self._must_send and now < self._connect_until:
             return False
-        # Callers pause by sending an empty batch of requests, which must last until its deadline. So require at least
-        # one answer before treating the batch as fully answered.
+        # A batch without any requests is used as a sleep, and must last until its deadline. So a batch counts as fully
+        # answered only if it has at least one answer.
         all_answered = not self.pending and self._hedge is None and bool(self.answers)
         return self._round.enough(self.answers) or all_answered
 
@@ -208,7 +215,9 @@ class NodeReplies:
         self._replies: list[Any] = [None] * self._missing
 
     def receive(self, index: int, reply: Any) -> bool:
-        """Add the reply to one command. Return whether the replies are complete."""
+        """Store ``reply`` as the server's reply to command number ``index`` of this batch. Return whether all
+        commands now have a reply.
+        """
         self._replies[index] = reply
         self._missing -= 1
         return self._missing == 0
@@ -229,8 +238,9 @@ class NodeReplies:
                 answer = error
             start += count
             if type(answer) is RecordsReply or type(answer) is ValuesReply:
-                # If the node's marker (its own stored state) has another run ID, the server has restarted since and may
-                # have lost records. Treat its reply as a refusal.
+                # The reply includes the node's stored status record (`marker`), which contains a Redis run
+                # ID. If that is not the current run ID, Redis has restarted and may have lost data, so
+                # treat the reply as a refusal.
                 if answer.marker is not None and _run_id_in(answer.marker) != run_id:
                     answer = NodeRefusal(UNKNOWN_NODE)
             elif isinstance(answer, HoldfastError):
@@ -245,10 +255,10 @@ def _run_id_in(packed_marker: bytes) -> str:
 
 
 def node_error(name: str, error: HoldfastError, answers: Sequence[Any]) -> HoldfastError:
-    """Return the exception that reports the failure of a whole batch of requests to the node ``name``, given the
-    ``error`` of one of the requests.
+    """Return one exception for a whole batch of requests to the server ``name``, after one of them
+    has failed with ``error``.
     """
-    # `answers` contains the outcome of each request. The error is `Unavailable` if certainly none was carried out, else
-    # `OutcomeUnknown`.
+    # `answers` contains the outcome of each request. Return `Unavailable` if it is certain that none of them was
+    # executed, and `OutcomeUnknown` otherwise.
     nothing_done = all(isinstance(one, HoldfastError) and not isinstance(one, OutcomeUnknown) for one in answers)
     return Unavailable(f"node {name}: {error}") if nothing_done else OutcomeUnknown(f"node {name}: {error}")

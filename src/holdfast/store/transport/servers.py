@@ -47,7 +47,7 @@ replica, cannot save, has too few replicas, or does not let this user write."""
 
 
 class NodeServers(NodeGroup[str]):
-    """The servers of a store: Redis servers and SQLite files."""
+    """The connection details of the nodes of a key-value store. Each node is a Redis server or a SQLite file."""
 
     kind = "store"
     # Load the Lua script for writes in advance. Otherwise the first write would fail with NOSCRIPT and have to be
@@ -189,8 +189,8 @@ class FileNode:
         try:
             with self.storage.transaction(writes=True):
                 if self._write_failed:
-                    # A full disk rejects only transactions that need more space, so test it by writing a row,
-                    # which expires almost at once.
+                    # An earlier write failed, perhaps because the disk is full. An empty transaction would succeed even
+                    # then, so write a test row, which expires almost at once.
                     self.storage.put("trial", b"", bytes(TRIAL_BYTES), self.storage.now_ms() + 1)
             self._write_failed = False
             if shutil.disk_usage(self._path.parent).free < TRIAL_BYTES:

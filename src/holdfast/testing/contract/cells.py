@@ -53,7 +53,7 @@ def test_a_resent_open_answers_as_before_and_a_late_one_changes_nothing(seat: Se
     first = seat.open("c", fence(5))
     assert seat.open("c", fence(5)) == first
     second = seat.open("c", fence(5, opening=2))
-    # This repeats the first open request, as a delayed duplicate would, and must be refused.
+    # Simulate a delayed duplicate of the first `open` request. It must be refused now that a second one has succeeded.
     assert not seat.open("c", fence(5)).accepted
     assert seat.put("c", fence(5, opening=2), second.version, "1", b"x").accepted
 

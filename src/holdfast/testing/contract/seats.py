@@ -173,11 +173,12 @@ class Seat:
         eventually(lambda: Signal(kind, key) in self.signals, what=f"no {kind} {key} among {self.signals}")
 
     def is_admitted_and_knows_that_it_is_wanted(self, turnstile: Turnstile, id: str) -> bool:
-        """Wait until the lock request ``id`` is granted, and return whether this client knows by then that
-        others are waiting for the lock.
+        """Wait until the lock request ``id`` is granted (admitted), and return whether this client was told by then
+        that other clients want the lock.
 
-        The WANTED notification must arrive before ADMITTED, because a client proceeds on ADMITTED without asking the
-        server. For the engines in `LEARNS_LATE`, the reply to a renewal is checked instead.
+        A client starts using the lock as soon as the ADMITTED notification arrives, so the WANTED notification
+        must come first. Engines listed in `LEARNS_LATE` do not guarantee that order; for them, renew the lease
+        and check the reply instead.
         """
         self.hears(ADMITTED, id)
         if self.engine.capabilities.engine in LEARNS_LATE:

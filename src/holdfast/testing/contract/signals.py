@@ -175,10 +175,11 @@ def test_room_that_one_ahead_takes_is_not_promised_to_the_next_as_well(seats: Ca
 @pytest.mark.queue
 @pytest.mark.parametrize("leaves", [True, False], ids=["holder leaves", "holder is evicted"])
 def test_a_waiter_that_was_evicted_is_not_told_of_a_turn(seats: Callable[..., Seat], leaves: bool) -> None:
-    """Check that an evicted waiter is not told that it has the lock. Another client got the lock instead, so
-    there would be two holders.
+    """Check that a waiting client that was evicted from a lock's queue is never told that it has the lock. The lock
+    goes to the next client instead, so such a notification would result in two holders.
 
-    The holder in this test first has to wait for the lock itself, as is usual for a busy lock.
+    ``seats`` creates the test's clients. If ``leaves`` is true, the current holder releases the lock; otherwise it is
+    evicted too. That holder first has to wait for the lock itself, as is usual for a busy lock.
     """
     operator, holder, evicted, successor = seats(), seats(), seats(), seats()
     for one in (holder, evicted, successor):
@@ -240,7 +241,8 @@ def test_changes_are_announced_to_watchers_only(seats: Callable[..., Seat]) -> N
     watcher.watch(GROUP)
     member.enter(GROUP, member.claim("a", 0))
     watcher.hears(CHANGED, GROUP.address)
-    # A real watcher reads the queue after each notification. Changes made before that read are not reported again.
+    # Read the group's members, as a real client would after a notification. Changes made before this
+    # read are not reported again.
     watcher.look(GROUP)
     watcher.signals.clear()
     member.leave(GROUP, "a")
@@ -248,6 +250,6 @@ def test_changes_are_announced_to_watchers_only(seats: Callable[..., Seat]) -> N
     watcher.unwatch(GROUP)
     watcher.signals.clear()
     member.enter(GROUP, member.claim("b", 0))
-    member.enter(MUTEX, "m")  # Joining a lock's queue, unlike a group, sends no notification of a change.
+    member.enter(MUTEX, "m")  # Only groups send CHANGED notifications, so requesting a lock must not cause one.
     assert member.admitted(GROUP) == ["b"]
     assert not [signal for signal in watcher.signals + other.signals if signal.kind == CHANGED]

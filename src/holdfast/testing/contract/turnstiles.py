@@ -121,7 +121,8 @@ def test_a_semaphore_shrinks_as_claims_leave(seat: Seat) -> None:
 def test_a_larger_size_lets_nobody_pass_a_waiting_claim_with_a_smaller_one(seat: Seat) -> None:
     for id in "abc":
         seat.enter(TWO, id)
-    # There is room for "d" at capacity 4, but it must not overtake "c", which is still waiting.
+    # Client "d" uses the semaphore with capacity 4, so there would be room for it. But it must not overtake "c", which
+    # is still waiting at capacity 2.
     assert seat.enter(FOUR, "d", nowait=True).state is State.BUSY
     assert seat.enter(FOUR, "e").state is State.WAITING
     assert (seat.admitted(TWO), seat.waiting(TWO)) == (list("ab"), list("ce"))
@@ -151,7 +152,8 @@ def test_waiting_claims_are_told_when_their_size_lets_them_in(seats: Callable[..
     holder.enter(TWO, "b")
     smaller.enter(TWO, "c")
     larger.enter(FOUR, "d")
-    # Renew the waiting request, as a real client does if it subscribed to notifications only after it began to wait.
+    # A real client renews its waiting lock request if it subscribed to notifications only after it had joined the
+    # queue. Do the same for "d".
     larger.renew(FOUR, larger.claim("d"))
     (smaller if leaves == "c" else holder).leave(TWO, leaves)
     larger.hears(ADMITTED, "d")

@@ -151,7 +151,7 @@ def converted(error: Exception, where: str, rights: str, writes: bool) -> Holdfa
             return Throttled(text, 1.0 if code == "SlowDown" else 0.2)
         if code in REFUSED:
             return Misuse(f"{text}; holdfast needs {rights}")
-        if code.startswith("ExpiredToken"):  # temporary, since the application may refresh its credentials
+        if code.startswith("ExpiredToken"):  # a retry may succeed once the application refreshes its credentials
             return Unavailable(text)
         if 400 <= status < 500:
             return HoldfastError(text)

@@ -13,7 +13,7 @@ from ..store import Document, DocumentStore, DocumentWatch
 
 
 class MemoryStore(DocumentStore):
-    """A store of documents in the memory of this process."""
+    """A `DocumentStore` (versioned text documents, stored by key) that keeps its data in this process's memory."""
 
     # The arguments `tells_time`, `waits` and `watches` switch the optional methods `time`, `wait` and `watch` on or
     # off, so that tests can cover stores with and without each of them.

@@ -50,7 +50,7 @@ class MongoStore(DocumentStore):
     """
 
     name = "mongodb"
-    most_bytes = 8 << 20  # a document of MongoDB has 16 MiB at most
+    most_bytes = 8 << 20  # stay well below MongoDB's limit of 16 MiB per document
 
     def __init__(self, client: Any, database: str = "holdfast", collection: str = "holdfast") -> None:
         self._url = ""
@@ -91,7 +91,8 @@ class MongoStore(DocumentStore):
         new = hashlib.blake2b(text.encode(), digest_size=8).hexdigest()
         fields: dict[str, Any] = {"version": new, "text": {"$literal": text}}
         if (kept_s := keep_s(key, text)) is not None:
-            fields["expires"] = {"$add": ["$$NOW", round(1000 * kept_s)]}  # by the server's clock
+            # $$NOW is the time on the MongoDB server's clock.
+            fields["expires"] = {"$add": ["$$NOW", round(1000 * kept_s)]}
         same = {"_id": key, "version": {"$exists": False} if version is None else version}
         with self._call(timeout_s, writes=True) as documents:
             if key == LAYOUT_KEY:

@@ -99,8 +99,9 @@ class S3Store(DocumentStore):
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         """Write a document to S3 if it still has the given ``version``. See `DocumentStore.write`.
 
-        A deleted document leaves an empty S3 object behind. If this client has not seen that object yet, its attempt to
-        create the document fails like any version conflict. holdfast then reads the document, and tries again.
+        Deleting a document leaves an empty S3 object behind. Creating the document again therefore fails with a
+        version conflict, unless this client has already read that empty object. The caller then reads it and
+        retries, as after any conflict.
         """
         if version is None:
             version = self._empty.pop(key, None)

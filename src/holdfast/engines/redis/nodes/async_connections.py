@@ -149,7 +149,7 @@ class AsyncNodeConnections(Generic[K]):
         """Raise the configuration error, if any, that a background attempt to connect to a server has found. Each
         error is raised only once.
         """
-        # One such configuration error is that two addresses lead to the same server.
+        # An example of such an error is that two of the configured addresses lead to the same Redis server.
         refusal, self._refusal = self._refusal, None
         if refusal is not None:
             raise refusal

@@ -66,8 +66,8 @@ class NodeConnection(RedisConnection, Generic[K]):
             self.close()
             raise
         self.sock.settimeout(0)
-        # The time from which the server's silence is measured: when data last arrived, or when a request was last sent
-        # on an idle connection, whichever is later.
+        # This is used to measure how long the server has been unresponsive. It is set to the current time whenever data
+        # arrives, or a request is sent on an idle connection.
         self.received_at = 0.0
         # The requests that await a reply, oldest first, as (request, index in its batch, number of the batch).
         self.unanswered: deque[tuple[Any, int, int]] = deque()
@@ -105,7 +105,8 @@ class NodeConnection(RedisConnection, Generic[K]):
     def receive(self, round: int, wait_s: float = 0.0) -> list[tuple[K, int, Any]]:
         """Read the replies that the Redis server has sent, waiting up to ``wait_s`` seconds for data.
 
-        Return a list of ``(server, index of the request, reply)``.
+        Return a list of ``(server, index, reply)``, where ``index`` is the position of the request
+        in the batch that was sent.
         """
         # `round` is the number of the current batch of requests. Late replies to earlier batches are dropped. Raises
         # OSError if the connection is lost.
@@ -139,7 +140,9 @@ class NodeConnection(RedisConnection, Generic[K]):
                 self.sock.settimeout(0)
 
     def _is_sent_again(self, request: Any, index: int, request_round: int, round: int, reply: ErrorReply) -> bool:
-        """Repeat a request together with its Lua script's source, if the server did not know the script."""
+        """Handle an error ``reply`` to a Lua script call. If the Redis server did not have the script cached
+        (NOSCRIPT), send the request again with the script's source code.
+        """
         # Returns whether the request was repeated.
         if not is_unknown_script(reply):
             self._group.error_reply(self._node, self.generation, reply.text)
@@ -254,11 +257,14 @@ class NodeConnections(Generic[K]):
         return None
 
     def receive(self, wait_s: float, only: K | None = None) -> list[tuple[K, int, Any]]:
-        """Wait up to ``wait_s`` seconds for replies from the Redis servers. Return a list of
-        ``(server, index of the request, reply)``.
+        """Wait up to ``wait_s`` seconds for replies from the Redis servers.
+
+        Return a list of ``(server, index, reply)``, where ``index`` is the request's position in the batch
+        that was sent to that server.
         """
-        # Instead of the index, `LOST` says that the connection was lost, and `PROGRESS` that data was transferred but
-        # no reply is complete. With `only`, wait for this server alone.
+        # Two special values can take the place of the request's index. `LOST` means that the connection was
+        # lost. `PROGRESS` means that data was transferred, but no reply is complete yet. If `only` is given,
+        # wait only for that server.
         if self._is_writing:
             self._is_writing = self._watch_writers()
         elif only is not None:
@@ -327,7 +333,9 @@ class NodeConnections(Generic[K]):
         return unknown
 
     def is_fresh(self) -> bool:
-        """Close any connections that were lost while idle. Always returns True, since this object can still be used."""
+        """Tell the connection pool whether this set of connections can be reused after being idle. The answer is always
+        True: any individual connection that broke in the meantime is closed here.
+        """
         self.receive(0.0)
         return True
 

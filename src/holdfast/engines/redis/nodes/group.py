@@ -31,7 +31,9 @@ The reply is True if the node sent it, False if it was sent to the node.
 
 
 class ServerIdentity(NamedTuple):
-    """The properties of a Redis server that it reports on each new connection."""
+    """What a client finds out about a Redis server each time it connects: which process is running, and whether it
+    can lose acknowledged writes.
+    """
 
     run_id: bytes
     """The id of the server's process, which changes whenever the server restarts."""
@@ -59,13 +61,17 @@ class NodeGroup(Generic[K]):
     """A number for each node. Once it rises, connections that were opened before are closed instead of used."""
 
     def script_suffix(self, identity: ServerIdentity) -> Sequence[bytes]:
-        """Return the extra arguments, such as the server's run id, to append to every Lua script call on the Redis
-        server that ``identity`` describes.
+        """Return the extra arguments to append to every Lua script call on one Redis server, for
+        example the server's run id.
+
+        ``identity`` is what the server reported about itself when the client connected.
         """
         raise NotImplementedError
 
     def must_run(self, request: Any) -> bool:
-        """Return whether to execute a request even if its caller no longer waits for the reply."""
+        """Return whether ``request`` must still be executed on a Redis server even after its caller has
+        stopped waiting for the reply.
+        """
         raise NotImplementedError
 
     def connected(self, node: K, identity: ServerIdentity) -> None:
@@ -85,8 +91,11 @@ class NodeGroup(Generic[K]):
         """
 
     def error_reply(self, node: K, generation: int, text: str) -> None:
-        """Handle the error reply ``text`` from a Redis server. If it says that the server is no longer a primary, force
-        a reconnect, unless one has happened since the connection of this ``generation`` was opened.
+        """Handle the error reply ``text`` from the Redis server ``node``. If it says that the server is no longer a
+        primary, force a reconnect.
+
+        ``generation`` is the number of reconnects that had been forced when the connection was opened. If another one
+        has been forced since, do nothing.
         """
         if error_code(text) in NO_PRIMARY and self.generations[node] == generation:
             # Connect again, because the node's host name may now lead to another server.

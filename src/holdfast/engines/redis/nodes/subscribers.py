@@ -42,8 +42,8 @@ class NodeSubscription(Generic[K]):
         raise NotImplementedError
 
     def started(self, node: K) -> None:
-        """Handle the confirmation from the Redis server ``node`` that the pub/sub subscription is active.
-        Subclasses must implement this.
+        """Handle the start of a pub/sub subscription. This is called once the Redis server ``node`` has confirmed it,
+        and subclasses must implement it.
         """
         raise NotImplementedError
 
@@ -73,7 +73,9 @@ def pause_s(attempts: int) -> float:
 
 
 def is_message(reply: Any) -> bool:
-    """Return whether a reply is a published message."""
+    """Return whether ``reply``, received on a Redis pub/sub connection, is a message that
+    was published to a channel.
+    """
     # Other replies confirm a subscription or answer a PING.
     return isinstance(reply, list) and reply[:1] == [b"message"]
 
@@ -85,7 +87,9 @@ class _SubscribedConnection(RedisConnection):
         run(subscription.subscribe(), lambda commands: self.exchange(b"".join(commands), len(commands), CONNECT_S))
 
     def read(self, subscription: NodeSubscription[K], node: K) -> None:
-        """Pass each message from the server to a subscription, until the connection is lost."""
+        """Read published messages from the Redis server ``node``, and pass each one to ``subscription``,
+        until the connection is lost.
+        """
         # A lost connection raises OSError, or `Unavailable` if the server does not answer a PING.
         is_pinged = False
         self.sock.settimeout(subscription.ping_s)

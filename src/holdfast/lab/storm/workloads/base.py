@@ -59,13 +59,15 @@ class Workload:
     @classmethod
     def owns(cls, key: str) -> bool:
         """Return whether the lock or stored value named ``key`` belongs to this test workload."""
-        # Some workloads also keep a value in a plain file, without fencing. Such values are excluded here and checked
-        # separately, because a lock alone cannot prevent lost updates to them.
+        # This returns False for the unfenced copy of a value that some workloads keep in a plain file. That copy is
+        # checked separately, because a lock without fencing cannot prevent lost updates.
         return key in cls.turnstiles or bool(cls.fenced and key.startswith(cls.fenced))
 
     @classmethod
     def finals(cls, client: Client, options: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        """Yield the values that this workload has left stored at the end of a test, each as an event to be recorded."""
+        """Read the values that this workload has stored, after the test has ended. Yield each as a dict, to be recorded
+        in the test's history as a "final" event.
+        """
         yield from ()
 
     @contextlib.contextmanager

@@ -81,10 +81,10 @@ class CellWorkload(Workload):
             self._put(opened, done["id"])
 
     def _open_late(self, former: ClaimState) -> None:
-        """Try to open the test's cell (a value that only the lock's latest holder may write) with ``former``, a lease
-        that has already ended, and record the result.
+        """Act as a stale lock holder: use ``former``, a lease that has ended, to try to open the test's cell (a
+        lock-protected value) for writing. Record the result in the test's history.
         """
-        # The client's normal API would reject a lease that has ended without asking the server, so bypass it and
+        # The client's normal API would reject an ended lease locally. This test needs the server's answer, so
         # send the request directly.
         session, given = self.client.session, _opening_fields(former)
         former.openings += 1
@@ -99,8 +99,13 @@ class CellWorkload(Workload):
             done |= {"value": _text(reply.value), "version": reply.version}
 
     def _put(self, opened: OpenCell, call: str) -> None:
-        """Write a new, unique value to the cell ``opened``, and record the operation in the test's history."""
-        # `call` is the id of the recorded ``open`` operation that gave the permission for this write.
+        """Write a new, unique value to ``opened``, a lock-protected value (cell) that has been opened for writing, and
+        record the write in the test's history.
+
+        ``call`` is the history's id of the operation that opened it.
+        """
+        # A process must open a cell to get permission to write it. `call` is the id under which that
+        # ``open`` operation was recorded.
         value = f"{self.member.who}-{next(self._numbers)}"
         with self.recorder.call("put", KEY, under=call, value=value) as done:
             opened.put(value.encode())

@@ -14,7 +14,9 @@ FENCED, BARE = "cell counter", "file counter"
 
 
 class Counter(KeptTwice):
-    """A test in which processes increment counters under a lock."""
+    """A workload for fault-injection tests, in which processes repeatedly increment shared
+    counters while holding a lock.
+    """
 
     # There are two counters. One is in a plain file. The other is in a cell (a stored value that rejects writes from
     # former lock holders), and must never lose an acknowledged increment.

@@ -31,8 +31,8 @@ class Shares(Workload):
         self.partitions = client.partitions(NAME, COUNT, ttl_s=self.member.ttl_s)
 
     def turn(self) -> None:
-        """Run this process's part of the test: join the group that shares the partitions, and keep incrementing a
-        counter saved in each partition that it owns, until the test ends.
+        """Run this process's workload until the test ends: join the group of processes that share the partitions, then
+        repeatedly pick a partition that this process owns and increment the counter saved in it.
         """
         revoked = self._on_revoked
         with self.partitions.join(on_revoked=revoked, name=self.member.who) as share:

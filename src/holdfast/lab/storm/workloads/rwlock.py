@@ -12,7 +12,7 @@ WRITES = 0.25
 
 
 class ReadWrite(Workload):
-    """A test with a read-write lock, which admits many readers or one writer."""
+    """A fault-injection test workload in which processes repeatedly acquire one read-write lock, mostly for reading."""
 
     name = "rwlock"
     title = "many readers at once, or one writer"

@@ -33,7 +33,7 @@ class KeptTwice(Workload):
                 self.change(lease)
 
     def change(self, lease: Lease) -> None:
-        """Apply the same update to both copies of the test's data: the one protected by fencing tokens, and the
-        unprotected file. The caller holds the lock through ``lease``.
+        """Update the test's data while holding the lock (``lease``). The data is kept in two copies, and both get the
+        same update: one is protected by fencing tokens, and the other is a plain file.
         """
         raise NotImplementedError

@@ -38,7 +38,9 @@ class ClusterAccess(ABC):
         """Return the TLS settings for a new connection to the API server."""
 
     def refused(self) -> None:  # noqa: B027
-        """Renew the credentials, because the server has refused them."""
+        """Handle a rejection of the credentials by the Kubernetes API server. Subclasses may
+        override this to renew them.
+        """
 
 
 def tls_context(ca_file: str | None = None, ca_text: str | None = None, *, verify: bool = True) -> ssl.SSLContext:
@@ -117,7 +119,7 @@ class ClientAccess(ClusterAccess):
         self.host_in_certificate = getattr(self._settings, "tls_server_name", None) or ""
 
     def headers(self) -> Mapping[str, str]:
-        # The client library renews an expired token in this call.
+        # Call `auth_settings()` every time, because that is where the `kubernetes` package renews an expired token.
         return {one["key"]: one["value"] for one in self._settings.auth_settings().values() if one["in"] == "header"}
 
     def tls(self) -> ssl.SSLContext:

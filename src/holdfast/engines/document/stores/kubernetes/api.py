@@ -67,7 +67,8 @@ class ApiServer:
             self._pool.discard_idle()
             status, headers, data = self._exchange(method, path, body, accept, until)
         elif status == 403:
-            # A server that has just started refuses everybody, until it has loaded the roles.
+            # A Kubernetes API server that has just started answers every request with 403 until it has loaded its RBAC
+            # roles, so check whether it is ready.
             if self._exchange("GET", "/readyz", None, "", until)[0] in NOT_READY:
                 refusal = self.error(status, parsed(data), None, is_write=False)
                 raise Unavailable(
@@ -204,7 +205,7 @@ class ApiConnection:
         self._socket.settimeout(timeout_s)
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in (("TCP_KEEPIDLE", 15), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3)):
-            if hasattr(socket, option):  # not on all systems
+            if hasattr(socket, option):  # some operating systems lack these socket options
                 self._socket.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
 
     def send(

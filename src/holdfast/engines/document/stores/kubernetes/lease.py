@@ -18,10 +18,13 @@ KEY = "holdfast/key"
 
 
 def lease_of(key: str, text: str, version: Any) -> dict[str, Any]:
-    """Return the Kubernetes Lease object in which a document is stored."""
+    """Build the Kubernetes Lease object that stores the document ``text`` under ``key``. The
+    text is kept in an annotation.
+    """
     metadata = {"name": PREFIX + key, "labels": {KEY: label_of(key)}, "annotations": {DOCUMENT: text}}
     if version is not None:
-        # Without the uid, the server would create the object anew if it was deleted.
+        # Include the object's uid. Without it, Kubernetes would recreate an object that has been deleted,
+        # instead of refusing the update.
         metadata |= {"uid": version[0], "resourceVersion": version[1]}
     return {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": _spec(text)}
 
@@ -42,7 +45,9 @@ def label_of(key: str) -> str:
 
 
 def _spec(text: str) -> dict[str, str]:
-    """Return the fields of a Kubernetes Lease that show who has the lock."""
+    """Return the ``spec`` of a Kubernetes Lease object, which names the lock's holder. ``text``
+    is the lock's queue as JSON.
+    """
     try:
         holders = [claim["owner"] for claim in json.loads(text).get("claims", ()) if claim.get("admitted")]
     except (ValueError, AttributeError):

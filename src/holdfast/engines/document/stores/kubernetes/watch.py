@@ -97,8 +97,8 @@ class LeaseWatch(DocumentWatch):
                     failures = 0
             except (HoldfastError, OSError, http.client.HTTPException) as error:
                 if self._wake.is_empty():
-                    # Count this as a failure only if `_wake` is empty. Otherwise another thread interrupted the watch
-                    # request on purpose, to restart or close it.
+                    # `_wake` is empty, so this is a real failure. (Another thread fills `_wake` when it interrupts the
+                    # watch request on purpose, in order to restart or close it.)
                     failures += 1
                     pause_s = min(LONGEST_PAUSE_S, 0.05 * 2**failures) * (0.5 + random.random())
                     if isinstance(error, Throttled):
@@ -135,8 +135,8 @@ class LeaseWatch(DocumentWatch):
                 selector = KEY if is_all else f"{KEY} in ({','.join(labels)})"
                 self._covers = lambda label: is_all or label in labels
                 self._connection = connection
-            # With resourceVersion=0, the reply begins with the state in the server's memory. That may be outdated for a
-            # moment, but all later changes follow.
+            # With resourceVersion=0, Kubernetes starts the watch with its cached state of the objects. That state may
+            # be slightly out of date, but all later changes follow in the stream.
             path = f"{self._path}?watch=1&resourceVersion=0&timeoutSeconds={STREAM_S}&labelSelector={quote(selector)}"
             reply = connection.start("GET", path, None, "", CONNECT_S)
             if reply.status != 200:
