@@ -160,10 +160,10 @@ class AsyncNodeConnections(Generic[K]):
         for task in connecting:
             task.cancel()
         await asyncio.gather(*connecting, return_exceptions=True)
-        for opened in self._open.values():
+        while self._open:  # other tasks may remove broken connections while this one waits
+            _, opened = self._open.popitem()
             opened.connection.close()
             await opened.connection.lost
-        self._open.clear()
 
     def abandon(self) -> None:
         """Drop the connections that a forked child process inherited. The parent process can still use them."""
