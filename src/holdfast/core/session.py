@@ -256,33 +256,8 @@ class Session(EngineClient):
         if self._receives_replies():
             self.renewer.release_unused(claim_state)
             return
-        runtime, renewer = self.runtime, self.renewer
         try:
-            now = runtime.now()
-            if not renewer.remove(claim_state):
-                # `remove` returns False if the lease has already ended, or if another thread is ending it.
-                if claim_state.ended == "lost" or (not claim_state.ended and claim_state.is_over(now)):
-                    raise LeaseLost(lost_message(claim_state, "it expired"))
-                return
-            if now >= claim_state.deadline and claim_state.is_over(now):
-                renewer.end_as_lost(claim_state, "it expired")
-                raise LeaseLost(lost_message(claim_state))
-            # The caller has stopped relying on the lease, so mark it as released even before the engine is told.
-            claim_state.ended = "released"
-            request = self.engine.leave(claim_state.turnstile, claim_state.claim.id, claim_state.needs_tombstone)
-            try:
-                was_there = await runtime.call(request, self.patience_s / 2)
-            except (Unavailable, OutcomeUnknown) as error:
-                claim_state.unknown = was_there = True
-                renewer.warn("release of %s failed, retrying: %s", claim_state.turnstile.address, error)
-                await self._leave(claim_state, min(now + self.patience_s, claim_state.deadline))
-            else:
-                claim_state.first_sent = None
-            if not was_there:
-                engine = self.engine.capabilities.engine
-                renewer.end_as_lost(claim_state, f"{engine} did not know the claim when it was released")
-                raise LeaseLost(lost_message(claim_state))
-            renewer.end(claim_state, "released")
+            await self._release(claim_state)
         except LeaseLost:
             raise
         except BaseException:
@@ -290,9 +265,37 @@ class Session(EngineClient):
             # whether the engine executed it.
             claim_state.unknown = True
             if claim_state.ended != "lost":
-                renewer.end(claim_state, "released")
+                self.renewer.end(claim_state, "released")
             await self.undo(claim_state)
             raise
+
+    async def _release(self, claim_state: ClaimState) -> None:
+        runtime, renewer = self.runtime, self.renewer
+        now = runtime.now()
+        if not renewer.remove(claim_state):
+            # `remove` returns False if the lease has already ended, or if another thread is ending it.
+            if claim_state.ended == "lost" or (not claim_state.ended and claim_state.is_over(now)):
+                raise LeaseLost(lost_message(claim_state, "it expired"))
+            return
+        if now >= claim_state.deadline and claim_state.is_over(now):
+            renewer.end_as_lost(claim_state, "it expired")
+            raise LeaseLost(lost_message(claim_state))
+        # The caller has stopped relying on the lease, so mark it as released even before the engine is told.
+        claim_state.ended = "released"
+        request = self.engine.leave(claim_state.turnstile, claim_state.claim.id, claim_state.needs_tombstone)
+        try:
+            was_there = await runtime.call(request, self.patience_s / 2)
+        except (Unavailable, OutcomeUnknown) as error:
+            claim_state.unknown = was_there = True
+            renewer.warn("release of %s failed, retrying: %s", claim_state.turnstile.address, error)
+            await self._leave(claim_state, min(now + self.patience_s, claim_state.deadline))
+        else:
+            claim_state.first_sent = None
+        if not was_there:
+            engine = self.engine.capabilities.engine
+            renewer.end_as_lost(claim_state, f"{engine} did not know the claim when it was released")
+            raise LeaseLost(lost_message(claim_state))
+        renewer.end(claim_state, "released")
 
     async def release_many(self, claim_states: Sequence[ClaimState]) -> None:
         """Release many leases with one request."""
