@@ -87,7 +87,8 @@ def test_the_table_has_a_row_for_each_and_says_where_it_was_measured(on: Command
     assert done.code == 0, done.err
     assert done.err == "holdfast: an embedded engine in a temporary folder (machine)\n"
     lines = done.out.splitlines()
-    assert [line.split()[:-9] for line in lines[2:7]] == [["1", "Queue"], ["Backoff"], [], ["2", "Queue"], ["Backoff"]]
+    rows = [" ".join(line.split()[:-9]) for line in lines[2:7]]
+    assert rows == ["1 Queue", "1 Backoff", "", "2 Queue", "2 Backoff"]
     assert max(map(len, lines[:7])) <= 80
     assert "sqlite" in lines[-1]
     assert "0 ms inside" in lines[-1]

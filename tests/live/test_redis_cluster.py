@@ -230,7 +230,7 @@ def test_without_a_replica_a_dead_primarys_names_are_unavailable_and_the_others_
     gone = client.lock(lost, ttl_s=3).acquire()
     set_patience(client, 2.0)
     dead.kill()
-    with pytest.raises(Unavailable, match=rf"slot {lock_slot(lost)} of the cluster is not served"):
+    with pytest.raises(Unavailable, match=f"no node of the cluster serves hash slot {lock_slot(lost)} "):
         client.lock(lost).try_acquire()
     assert gone.wait_lost(60)  # by its time
     renewed(lease, client)

@@ -24,7 +24,8 @@ from holdfast.lab.storm.workloads import WORKLOADS
 
 pytestmark = [pytest.mark.live, pytest.mark.skipif(sys.platform == "win32", reason="stops processes by signals")]
 
-QUICK = ("--for", "3s", "--ttl", "0.5s", "--members", "3", "--seed", "5")
+SMALL = ("--ttl", "0.5s", "--members", "3", "--seed", "5")
+QUICK = ("--for", "3s", *SMALL)
 
 
 @pytest.fixture
@@ -69,7 +70,7 @@ def test_all_workloads_keep_their_promises_on_the_embedded_engine(on: Commands) 
 @pytest.mark.slow
 def test_a_redis_is_started_cut_off_restarted_and_emptied_and_its_tokens_and_cells_stay_right(on: Commands) -> None:
     faults = ("cut", "silence", "slow", "restart", "flush")
-    done = stormed(on, "--engine", "redis", *QUICK, "--for", "9s", "--workload", "counter,cells",
+    done = stormed(on, "--engine", "redis", *SMALL, "--for", "9s", "--workload", "counter,cells",
                    "--faults", ",".join(faults))  # fmt: skip
     assert done.code == 0, done.out + done.err
     folder = on.folder / "out" / "redis"
@@ -79,7 +80,7 @@ def test_a_redis_is_started_cut_off_restarted_and_emptied_and_its_tokens_and_cel
 
 @pytest.mark.slow
 def test_an_engine_that_is_given_is_attacked_through_our_own_members_only(on: Commands, redis_url: str) -> None:
-    done = stormed(on, "--engine", redis_url, *QUICK, "--for", "2s", "--workload", "set,election")
+    done = stormed(on, "--engine", redis_url, *SMALL, "--for", "2s", "--workload", "set,election")
     assert done.code == 0, done.out + done.err
     folder = on.folder / "out" / "engine-1"
     assert verdicts(folder).keys() == {"set", "election"}
@@ -202,7 +203,7 @@ def test_a_redis_that_lets_former_holders_open_a_cell_is_found_out(on: Commands)
     """The bug is planted into every process."""
     (on.folder / "sitecustomize.py").write_text(NO_FENCE_ON_OPEN)
     on.environment["PYTHONPATH"] = str(on.folder)
-    done = stormed(on, "--engine", "redis", *QUICK, "--for", "5s", "--workload", "cells", "--faults", "none")
+    done = stormed(on, "--engine", "redis", *SMALL, "--for", "5s", "--workload", "cells", "--faults", "none")
     assert done.code == 1, done.out + done.err
     assert not verdicts(on.folder / "out" / "redis")["cells"]["linearizable"], done.out
 
@@ -214,7 +215,7 @@ def test_a_redis_that_lets_former_holders_open_a_cell_is_found_out(on: Commands)
 def test_a_wrong_call_is_one_clear_line(on: Commands) -> None:
     done = stormed(on, "--engine", "redis://me:secret@h.example")
     assert (done.code, done.out) == (2, "")
-    assert done.complaint.startswith("holdfast: redis://me:***@h.example is not on this machine")
+    assert done.complaint.startswith("holdfast: the engine redis://me:***@h.example is not on this machine")
     done = stormed(on, "--engine", "redis://127.0.0.1:1")
     assert (done.code, done.out) == (69, "")
     assert "127.0.0.1:1" in done.complaint
@@ -232,7 +233,7 @@ def test_a_missing_server_says_its_package(on: Commands) -> None:
 
 @pytest.mark.slow
 def test_a_rival_is_attacked_as_ours_is_and_both_are_told_beside_each_other(on: Commands) -> None:
-    done = stormed(on, "--rival", "redis-py", *QUICK, "--for", "2s", "--faults", "pause")
+    done = stormed(on, "--rival", "redis-py", *SMALL, "--for", "2s", "--faults", "pause")
     assert done.code == 0, done.out + done.err
     rows = [line.split("  ") for line in done.out.splitlines()[2:]]
     names = [next(filter(None, row)).strip() for row in rows if len(row) > 1]

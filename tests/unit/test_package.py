@@ -74,7 +74,7 @@ def test_the_wheel_needs_nothing_else_and_has_its_kernel_in_c(built: Built, tmp_
 @pytest.mark.slow
 def test_without_its_extra_the_command_says_what_to_install(built: Built) -> None:
     said = run(built.python.with_name("holdfast"), "status", ends=2)
-    assert said == "holdfast: the command needs click: pip install 'holdfast[cli]'\n"
+    assert said == "holdfast: the command needs click, which is not installed: pip install 'holdfast[cli]'\n"
 
 
 @pytest.mark.slow

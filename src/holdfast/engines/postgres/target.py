@@ -131,7 +131,7 @@ def parse_url(url: str) -> dict[str, Any]:
     return dict(params)
 
 
-_PASSWORD = "in a password write / ? # @ : [ ] % as %2F %3F %23 %40 %3A %5B %5D %25"
+_PASSWORD = "in a password, the characters / ? # @ : [ ] % must be written as %2F %3F %23 %40 %3A %5B %5D %25"
 
 
 def _split_options(url: str) -> tuple[str, dict[str, str]]:

@@ -144,7 +144,7 @@ def database_of(path: str, option: int | str | None, form: str) -> int:
     return numbers.pop() if numbers else 0
 
 
-_PASSWORD = "in a password write / ? # @ : [ ] as %2F %3F %23 %40 %3A %5B %5D"
+_PASSWORD = "in a password, the characters / ? # @ : [ ] must be written as %2F %3F %23 %40 %3A %5B %5D"
 
 
 def _describe(error: Exception, url: str) -> str:

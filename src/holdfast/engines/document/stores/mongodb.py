@@ -206,7 +206,11 @@ def _parse(url: str, database: str, collection: str) -> tuple[str, str, str, str
         try:
             parse_uri(url, warn=False)
         except (PyMongoError, ValueError) as error:
-            why = "in a password write / ? # @ : % as %2F %3F %23 %40 %3A %25" if "@" in url else str(error)
+            why = (
+                "in a password, the characters / ? # @ : % must be written as %2F %3F %23 %40 %3A %25"
+                if "@" in url
+                else str(error)
+            )
             raise Misuse(f"this mongodb:// URL is not valid: {why}") from None
     return url, where, path or database, collection
 
