@@ -207,6 +207,7 @@ def results_table(rows: Sequence[WaitingRow]) -> Any:
 
     titles = [title for title, _ in COLUMNS]
     table = plain_table("\nN", "\nstrategy", *titles, numbers=("\nN", *titles))
+    table.padding = (0, 1, 0, 0)  # with two spaces between its eleven columns, it would be wider than 80 characters
     before = 0
     for row in rows:
         if before and before != row.waiters:
