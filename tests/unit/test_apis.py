@@ -145,7 +145,7 @@ def test_a_lock_object_is_shared_and_release_gives_back_the_innermost(api: Api) 
         assert (first.state, second.state) == ("HELD", "RELEASED")
         await go(permits.release())
         assert first.state == "RELEASED"
-        with pytest.raises(Misuse, match="holds no"):
+        with pytest.raises(Misuse, match="does not hold"):
             await go(permits.release())
 
     api.run(scenario)

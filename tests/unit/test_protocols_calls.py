@@ -78,7 +78,7 @@ def test_no_try_is_given_more_time_than_there_is_left(runtime: Runtime) -> None:
 
 def test_a_call_is_tried_once_even_when_its_time_is_over_and_not_again(runtime: Runtime) -> None:
     runtime.down = True
-    with pytest.raises(Unavailable, match="tried 1 times"):
+    with pytest.raises(Unavailable, match="tried once"):
         drive(runtime.session.call(runtime.engine.ping(), give_up_at=START_S - 1))
     assert [sent.timeout_s for sent in runtime.calls] == [0.25]
 
