@@ -45,7 +45,7 @@ venv: $(VENV)/.ready-check ## a virtual environment with all that development ne
 demo: $(VENV)/.ready-demo ## the main job on real files, with a worker killed and one paused (ENGINE=redis://…)
 	@$(BIN)/holdfast demo $(if $(ENGINE),--engine '$(ENGINE)')
 
-test: $(VENV)/.ready-test ## the tests to run before each commit, in five minutes on two cores (PYTEST_ARGS=…)
+test: $(VENV)/.ready-test ## the tests to run before each commit, in nine minutes on two cores (PYTEST_ARGS=…)
 	@sh tools/servers.sh --if-possible
 	@$(PYTEST) -m "not slow" $(PYTEST_ARGS)
 
@@ -90,7 +90,7 @@ check: $(VENV)/.ready-check ## style and format of all code, types of src, fresh
 	$(BIN)/mypy
 	$(BIN)/pyright --pythonpath $(BIN)/python
 
-bench: $(VENV)/.ready-bench ## locks beside their peers, 20 minutes; writes docs/measured/locks.md (ENGINE=redis BENCH_ARGS=--quick)
+bench: $(VENV)/.ready-bench ## locks beside their peers, 25 minutes; writes docs/measured/locks.md (ENGINE=redis BENCH_ARGS=--quick)
 	@$(BIN)/python -m bench $(if $(ENGINE),--engine '$(ENGINE)') $(BENCH_ARGS)
 
 bench-placement: $(VENV)/.ready-bench ## placement beside its peers, some minutes; writes docs/measured/placement.md
