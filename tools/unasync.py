@@ -45,7 +45,7 @@ FILES = {
     },
     "store/client/aio.py": "store/client/blocking.py",
 }
-TWINS = {"self", "lease", "lock", "running"}
+TWINS = {"self", "lease", "lock", "link"}
 """The variables whose methods are awaited in the asyncio API and called in the blocking one."""
 
 PHRASES = {

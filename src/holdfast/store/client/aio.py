@@ -4,22 +4,27 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
 from ...aio.client import Client
+from ...clock import monotonic
 from ...secret_url import hide_variables
 from ..data.map import Server, StoreMap, servers_of
+from ..data.requests import Operation
 from ..data.validation import HasToken, K, Key, check_fill_options, function_of, prefix_of, whole_number
 from ..maintenance import map_cell
 from ..protocol.copies import CopyRules
 from . import bulk
 from .async_lifetime import AsyncStoreBase
+from .async_running import AsyncRunningStore
 from .bulk import Restored, StoredItem
 from .fill_lock import async_fill_lock
 from .operations import Entry, KeepTtl, Version
 from .scan import KeyScan
 from .state import DEFAULTS, StoreOptions
 from .wrong_calls import explained
+
+T = TypeVar("T")
 
 
 @explained
@@ -115,7 +120,7 @@ class ShardedStore(AsyncStoreBase):
         `StaleToken` if the key was read or written with a newer one.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
-        return await running.run(running.operations.get, key, token)
+        return await _run(running, running.operations.get, key, token)
 
     async def entry(self, key: Key, *, token: int | HasToken | None = None) -> Entry | None:
         """Return the value of ``key`` with its version and the time at which it expires, or None if there is no value.
@@ -124,7 +129,7 @@ class ShardedStore(AsyncStoreBase):
         are refused.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
-        return await running.run(running.operations.entry, key, token)
+        return await _run(running, running.operations.entry, key, token)
 
     async def get_many(self, keys: Iterable[K]) -> dict[K, bytes]:
         """Return the values of many keys as a dict. Keys without a value are left out.
@@ -132,7 +137,7 @@ class ShardedStore(AsyncStoreBase):
         This takes far fewer requests than a `get` for each key.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
-        return await running.run(running.operations.get_many, keys)
+        return await _run(running, running.operations.get_many, keys)
 
     async def set(self, key: Key, value: bytes, *, ttl_s: float | None = None) -> None:
         """Write the value of ``key``. By default it never expires.
@@ -140,7 +145,7 @@ class ShardedStore(AsyncStoreBase):
         With ``ttl_s``, it expires after so many seconds.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
-        await running.run(running.operations.set, key, value, ttl_s)
+        await _run(running, running.operations.set, key, value, ttl_s)
 
     async def set_many(self, values: Mapping[K, bytes], *, ttl_s: float | None = None) -> None:
         """Write many values, given as a dict by key.
@@ -149,17 +154,17 @@ class ShardedStore(AsyncStoreBase):
         ``ttl_s`` seconds, if it is given.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
-        await running.run(running.operations.set_many, values, ttl_s)
+        await _run(running, running.operations.set_many, values, ttl_s)
 
     async def delete(self, key: Key) -> None:
         """Delete the value of ``key``, if there is one."""
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
-        await running.run(running.operations.delete, key)
+        await _run(running, running.operations.delete, key)
 
     async def delete_many(self, keys: Iterable[K]) -> None:
         """Delete many keys. This takes far fewer requests than a `delete` for each key, and is not atomic either."""
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
-        await running.run(running.operations.delete_many, keys)
+        await _run(running, running.operations.delete_many, keys)
 
     async def update(
         self, key: Key, change: Callable[[bytes | None], bytes | None], *, ttl_s: float | KeepTtl | None = "keep"
@@ -171,7 +176,7 @@ class ShardedStore(AsyncStoreBase):
         atomic except for a few seconds after a node has failed or come back.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
-        return await running.run_alone(running.operations.update, key, change, ttl_s)
+        return await _run_update(running, running.operations.update, key, change, ttl_s)
 
     async def incr(self, key: Key, by: int = 1, *, ttl_s: float | None = None) -> int:
         """Atomically add ``by`` to the integer stored under ``key``, and return the new value.
@@ -181,7 +186,7 @@ class ShardedStore(AsyncStoreBase):
         `ShardedStore.cache`, the increment is atomic except for a few seconds after a server has failed or come back.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
-        return await running.run_alone(running.operations.incr, key, by, ttl_s)
+        return await _run_update(running, running.operations.incr, key, by, ttl_s)
 
     async def decr(self, key: Key, by: int = 1, *, ttl_s: float | None = None) -> int:
         """Subtract ``by`` from the number in ``key`` in one atomic step, and return the difference."""
@@ -204,7 +209,7 @@ class ShardedStore(AsyncStoreBase):
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
         if running.options.fail_fast:
-            await running.run(running.operations.check_quorums)
+            await _run(running, running.operations.check_quorums)
         return running
 
     async def _scan(self, prefix: bytes) -> AsyncGenerator[bytes]:
@@ -272,7 +277,7 @@ class ShardedStore(AsyncStoreBase):
         token.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
-        await running.run(running.operations.put, key, value, token, ttl_s)
+        await _run(running, running.operations.put, key, value, token, ttl_s)
 
     async def cas(
         self, key: Key, value: bytes, *, version: Version | None, ttl_s: float | KeepTtl | None = "keep"
@@ -283,7 +288,7 @@ class ShardedStore(AsyncStoreBase):
         another write came first, write nothing and return None. By default, the key keeps its current expiry time.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
-        return await running.run(running.operations.cas, key, value, version, ttl_s)
+        return await _run(running, running.operations.cas, key, value, version, ttl_s)
 
     async def get_or_fill(
         self,
@@ -322,3 +327,23 @@ class ShardedStore(AsyncStoreBase):
 
     async def __aexit__(self, *exc: object) -> None:
         await self.aclose()
+
+
+async def _run(running: AsyncRunningStore, operation: Callable[..., Operation[T]], *args: Any) -> T:
+    """Run an operation of the store, such as a read, within the store's timeout, and return its result."""
+    if running.time.is_doubtful:
+        await running.time.ask(running)
+    link, until = running.link, monotonic() + running.options.within_s
+    return await link.run(operation(until, *args), until)
+
+
+async def _run_update(running: AsyncRunningStore, operation: Callable[..., Operation[T]], key: Key, *args: Any) -> T:
+    """Run an operation that reads and then changes ``key``, and return its result.
+
+    Updates of the same key conflict and have to be retried. So the tasks of this process take turns.
+    """
+    if running.time.is_doubtful:
+        await running.time.ask(running)
+    link, until = running.link, monotonic() + running.options.within_s
+    async with running.updates.enter(key, running.options.within_s / 2):
+        return await link.run(operation(until, key, *args), until)

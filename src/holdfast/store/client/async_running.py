@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from ...aio.client import Client
@@ -13,7 +13,6 @@ from ...errors import HoldfastError
 from ...messages import get_logger
 from ..data.map import StoreMap
 from ..data.requests import Operation
-from ..data.validation import Key
 from ..maintenance import map_cell
 from ..maintenance.maintainer import StoreMaintainer
 from ..transport.async_links import AsyncStoreLink
@@ -38,7 +37,7 @@ class AsyncRunningStore(StoreClientState):
         super().__init__(map, options, asynchronous=True)
         self.link = AsyncStoreLink(self.servers, self._newer_map)
         self.flights = AsyncSingleFlight()
-        self._updates = AsyncSingleFlight()
+        self.updates = AsyncSingleFlight()
         self._client = client
         self._loop = asyncio.get_running_loop()
         self._maintainer = StoreMaintainer(self)
@@ -73,28 +72,6 @@ class AsyncRunningStore(StoreClientState):
 
             self._subscriber = self._subscriber or AsyncInvalidationSubscriber(self.servers, self.cache)
             self._subscriber.start()
-
-    # The following methods run the operations that the application calls, such as `get` and `set`.
-
-    async def run(self, operation: Callable[..., Operation[T]], *args: Any) -> T:
-        """Run an operation of the store, such as a read, and return its result."""
-        if self.time.is_doubtful:
-            await self.ask_time(self.execute)
-        until = monotonic() + self.options.within_s
-        return await self.link.run(operation(until, *args), until)
-
-    async def run_alone(self, operation: Callable[..., Operation[T]], key: Key, *args: Any) -> T:
-        """Run ``operation``, a read-modify-write of ``key``, and return its result.
-
-        If other tasks of this event loop are updating the same key, wait for them first.
-        """
-        # Concurrent updates of the same key would conflict and have to be retried, so the tasks of
-        # this event loop take turns.
-        if self.time.is_doubtful:
-            await self.ask_time(self.execute)
-        until = monotonic() + self.options.within_s
-        async with self._updates.enter(key, self.options.within_s / 2):
-            return await self.link.run(operation(until, key, *args), until)
 
     # The following methods implement `StoreAccess`, the interface used by background repair and by data migration.
 

@@ -4,12 +4,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 
+from ...clock import monotonic
 from ...runtimes.threads import drive
 from ...secret_url import hide_variables
 from ...sync.client import Client
 from ..data.map import Server, StoreMap, servers_of
+from ..data.requests import Operation
 from ..data.validation import HasToken, K, Key, check_fill_options, function_of, prefix_of, whole_number
 from ..maintenance import map_cell
 from ..protocol.copies import CopyRules
@@ -18,9 +20,12 @@ from .bulk import Restored, StoredItem
 from .fill_lock import fill_lock
 from .lifetime import StoreBase
 from .operations import Entry, KeepTtl, Version
+from .running import RunningStore
 from .scan import KeyScan
 from .state import DEFAULTS, StoreOptions
 from .wrong_calls import explained
+
+T = TypeVar("T")
 
 
 @explained
@@ -116,7 +121,7 @@ class ShardedStore(StoreBase):
         `StaleToken` if the key was read or written with a newer one.
         """
         running = self._running or self._open()
-        return running.run(running.operations.get, key, token)
+        return _run(running, running.operations.get, key, token)
 
     def entry(self, key: Key, *, token: int | HasToken | None = None) -> Entry | None:
         """Return the value of ``key`` with its version and the time at which it expires, or None if there is no value.
@@ -125,7 +130,7 @@ class ShardedStore(StoreBase):
         are refused.
         """
         running = self._running or self._open()
-        return running.run(running.operations.entry, key, token)
+        return _run(running, running.operations.entry, key, token)
 
     def get_many(self, keys: Iterable[K]) -> dict[K, bytes]:
         """Return the values of many keys as a dict. Keys without a value are left out.
@@ -133,7 +138,7 @@ class ShardedStore(StoreBase):
         This takes far fewer requests than a `get` for each key.
         """
         running = self._running or self._open()
-        return running.run(running.operations.get_many, keys)
+        return _run(running, running.operations.get_many, keys)
 
     def set(self, key: Key, value: bytes, *, ttl_s: float | None = None) -> None:
         """Write the value of ``key``. By default it never expires.
@@ -141,7 +146,7 @@ class ShardedStore(StoreBase):
         With ``ttl_s``, it expires after so many seconds.
         """
         running = self._running or self._open()
-        running.run(running.operations.set, key, value, ttl_s)
+        _run(running, running.operations.set, key, value, ttl_s)
 
     def set_many(self, values: Mapping[K, bytes], *, ttl_s: float | None = None) -> None:
         """Write many values, given as a dict by key.
@@ -150,17 +155,17 @@ class ShardedStore(StoreBase):
         ``ttl_s`` seconds, if it is given.
         """
         running = self._running or self._open()
-        running.run(running.operations.set_many, values, ttl_s)
+        _run(running, running.operations.set_many, values, ttl_s)
 
     def delete(self, key: Key) -> None:
         """Delete the value of ``key``, if there is one."""
         running = self._running or self._open()
-        running.run(running.operations.delete, key)
+        _run(running, running.operations.delete, key)
 
     def delete_many(self, keys: Iterable[K]) -> None:
         """Delete many keys. This takes far fewer requests than a `delete` for each key, and is not atomic either."""
         running = self._running or self._open()
-        running.run(running.operations.delete_many, keys)
+        _run(running, running.operations.delete_many, keys)
 
     def update(
         self, key: Key, change: Callable[[bytes | None], bytes | None], *, ttl_s: float | KeepTtl | None = "keep"
@@ -172,7 +177,7 @@ class ShardedStore(StoreBase):
         atomic except for a few seconds after a node has failed or come back.
         """
         running = self._running or self._open()
-        return running.run_alone(running.operations.update, key, change, ttl_s)
+        return _run_update(running, running.operations.update, key, change, ttl_s)
 
     def incr(self, key: Key, by: int = 1, *, ttl_s: float | None = None) -> int:
         """Atomically add ``by`` to the integer stored under ``key``, and return the new value.
@@ -182,7 +187,7 @@ class ShardedStore(StoreBase):
         `ShardedStore.cache`, the increment is atomic except for a few seconds after a server has failed or come back.
         """
         running = self._running or self._open()
-        return running.run_alone(running.operations.incr, key, by, ttl_s)
+        return _run_update(running, running.operations.incr, key, by, ttl_s)
 
     def decr(self, key: Key, by: int = 1, *, ttl_s: float | None = None) -> int:
         """Subtract ``by`` from the number in ``key`` in one atomic step, and return the difference."""
@@ -205,7 +210,7 @@ class ShardedStore(StoreBase):
         """
         running = self._running or self._open()
         if running.options.fail_fast:
-            running.run(running.operations.check_quorums)
+            _run(running, running.operations.check_quorums)
         return running
 
     def _scan(self, prefix: bytes) -> Generator[bytes]:
@@ -272,7 +277,7 @@ class ShardedStore(StoreBase):
         token.
         """
         running = self._running or self._open()
-        running.run(running.operations.put, key, value, token, ttl_s)
+        _run(running, running.operations.put, key, value, token, ttl_s)
 
     def cas(
         self, key: Key, value: bytes, *, version: Version | None, ttl_s: float | KeepTtl | None = "keep"
@@ -283,7 +288,7 @@ class ShardedStore(StoreBase):
         another write came first, write nothing and return None. By default, the key keeps its current expiry time.
         """
         running = self._running or self._open()
-        return running.run(running.operations.cas, key, value, version, ttl_s)
+        return _run(running, running.operations.cas, key, value, version, ttl_s)
 
     def get_or_fill(
         self,
@@ -322,3 +327,23 @@ class ShardedStore(StoreBase):
 
     def __exit__(self, *exc: object) -> None:
         self.close()
+
+
+def _run(running: RunningStore, operation: Callable[..., Operation[T]], *args: Any) -> T:
+    """Run an operation of the store, such as a read, within the store's timeout, and return its result."""
+    if running.time.is_doubtful:
+        drive(running.time.ask(running))
+    link, until = running.link, monotonic() + running.options.within_s
+    return link.run(operation(until, *args), until)
+
+
+def _run_update(running: RunningStore, operation: Callable[..., Operation[T]], key: Key, *args: Any) -> T:
+    """Run an operation that reads and then changes ``key``, and return its result.
+
+    Updates of the same key conflict and have to be retried. So the threads of this process take turns.
+    """
+    if running.time.is_doubtful:
+        drive(running.time.ask(running))
+    link, until = running.link, monotonic() + running.options.within_s
+    with running.updates.enter(key, running.options.within_s / 2):
+        return link.run(operation(until, key, *args), until)

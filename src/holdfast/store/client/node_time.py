@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Collection, Mapping
 from statistics import median_low
+
+from ...errors import HoldfastError
+from ..maintenance.access import StoreAccess
+from ..maintenance.probing import probe
 
 TOLERANCE_S = 0.5
 """How much the clock of this client may differ from those of the nodes before it is corrected. The time of a reply
@@ -42,6 +47,13 @@ class NodeTime:
         it was last compared with theirs.
         """
         return abs(self._wall() - self._steady() - self._set_at) > TOLERANCE_S
+
+    async def ask(self, store: StoreAccess) -> None:
+        """Ask the servers of ``store`` for their time now, and update the estimate. Do nothing if that fails."""
+        began = store.now()
+        with contextlib.suppress(HoldfastError):
+            replies = await store.execute(probe(store.map))
+            self.learn({name: reply.now_ms for name, reply in replies.items()}, store.now() - began, store.map.servers)
 
     def learn(self, times_ms: Mapping[str, int], took_s: float, nodes: Collection[str]) -> None:
         """Update the estimate of how far the clocks of the store's servers are ahead of this machine's clock.

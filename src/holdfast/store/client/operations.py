@@ -197,9 +197,8 @@ class StoreOperations:
         return self._entry(record) if written else None
 
     def _item(self, key: Key, value: bytes, ttl_s: float | None) -> WriteItem:
-        return WriteItem(
-            validation.key_of(key), validation.value_of(value), validation.expires_ms(ttl_s, self._now_ms())
-        )
+        data, value = validation.key_of(key), validation.value_of(value)
+        return WriteItem(data, value, 0 if ttl_s is None else validation.expires_ms(ttl_s, self._now_ms()))
 
     def _entry(self, record: Record) -> Entry | None:
         value = record.value_at(self._now_ms())

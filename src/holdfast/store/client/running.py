@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from ...clock import monotonic
 from ...core.groups.watch import Watch
@@ -15,7 +15,6 @@ from ...runtimes.threads import drive
 from ...sync.client import Client
 from ..data.map import StoreMap
 from ..data.requests import Operation
-from ..data.validation import Key
 from ..maintenance import map_cell
 from ..maintenance.maintainer import StoreMaintainer
 from ..transport.links import StoreLink
@@ -54,7 +53,7 @@ class RunningStore(StoreClientState):
         super().__init__(map, options, asynchronous=False)
         self.link = StoreLink(self.servers, self._newer_map)
         self.flights = SingleFlight()
-        self._updates = SingleFlight()
+        self.updates = SingleFlight()
         self._client = client
         self._closing = threading.Event()
         self._maintainer = StoreMaintainer(self, founds=founds)
@@ -100,27 +99,6 @@ class RunningStore(StoreClientState):
 
             self._subscriber = self._subscriber or InvalidationSubscriber(self.servers, self.cache)
             self._subscriber.start()
-
-    # The following methods run the operations that the application calls, such as reads and writes.
-
-    def run(self, operation: Callable[..., Operation[T]], *args: Any) -> T:
-        """Run an operation of the store, such as a read, and return its result."""
-        if self.time.is_doubtful:
-            drive(self.ask_time(self.execute))
-        until = monotonic() + self.options.within_s
-        return self.link.run(operation(until, *args), until)
-
-    def run_alone(self, operation: Callable[..., Operation[T]], key: Key, *args: Any) -> T:
-        """Run a read-modify-write operation on ``key``, after other threads of this process have
-        finished theirs on that key.
-        """
-        # Updates of the same key are serialized within this process, because concurrent ones would
-        # conflict and have to be retried.
-        if self.time.is_doubtful:
-            drive(self.ask_time(self.execute))
-        until = monotonic() + self.options.within_s
-        with self._updates.enter(key, self.options.within_s / 2):
-            return self.link.run(operation(until, key, *args), until)
 
     # The following methods implement `StoreAccess`, the interface through which background repair and data
     # migration reach the servers.

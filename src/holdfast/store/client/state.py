@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-import contextlib
 import random
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
 from ...clock import monotonic, now, wall
-from ...errors import HoldfastError, Misuse
+from ...errors import Misuse
 from ..data import validation
 from ..data.cache import ValueCache
 from ..data.map import Servers, StoreMap
-from ..data.requests import Operation
 from ..maintenance.diagnosis import Diagnosis, counts
-from ..maintenance.probing import probe
 from ..protocol.register import RegisterProtocol
 from ..transport.node_health import MOST_TRY_S, NodeHealth
 from ..transport.servers import NodeServers
@@ -123,15 +119,6 @@ class StoreClientState:
         ``times_ms`` maps each server to the time that it has just reported, in a request that took ``took_s`` seconds.
         """
         self.time.learn(times_ms, took_s, self.map.servers)
-
-    async def ask_time(self, execute: Callable[[Operation[Any]], Awaitable[Any]]) -> None:
-        """Ask the store's servers for their time, to update the estimated offset of their clocks. This is needed after
-        this machine's clock has been adjusted.
-        """
-        began = self.now()
-        with contextlib.suppress(HoldfastError):
-            replies = await execute(probe(self.map))
-            self.learn_time({name: reply.now_ms for name, reply in replies.items()}, self.now() - began)
 
     def check(self, diagnosis: Diagnosis) -> None:
         """Raise `Misuse` if none of the store's servers is in service and some of them are unusable, for example

@@ -239,7 +239,7 @@ class ReadPoll(QuorumPoll):
         """
         # Replies from a server that seems to have lost its data do not count towards a quorum until a background health
         # check has examined that server.
-        if marker.began_as != NEW or self._incarnations.get(name, marker.incarnation) == marker.incarnation:
+        if self._incarnations.get(name, marker.incarnation) == marker.incarnation or marker.began_as != NEW:
             return True
         self.troubles[name] = ForgotData(f"node {name} seems to have lost its data")
         return False
