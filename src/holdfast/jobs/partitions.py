@@ -145,31 +145,37 @@ class OwnedPartitions:
         with self._changed:
             while not self.stopping:
                 now = monotonic()
-                idle: list[int] = []
-                # Take items from the most recently acquired partitions first. The oldest partitions are the first to be
-                # given to other processes, and such a transfer has to wait until none of their items is still running.
-                low: OwnedPartition | None = None
-                for partition, part in reversed(self._live.items()):
-                    if part.closing or part.lost:
-                        continue
-                    if part.load_at <= now and part.needs_block(count):
-                        low = low or part
-                        continue
-                    items, tries = part.take(count, room, now)
-                    if items:
-                        part.active += 1
-                        return WorkerTask(part, items, tries)
-                    if part.idle:
-                        idle.append(partition)
-                if low is not None:
-                    low.load_at, low.loading = NEVER_S, True
-                    low.active += 1
-                    return WorkerTask(low, (), 0)
-                for partition in idle:
-                    del self._live[partition]
+                if (task := self._find_task(count, room, now)) is not None:
+                    task.partition.active += 1
+                    return task
                 until = min((part.due_at(count) for part in self._live.values() if not part.closing), default=NEVER_S)
                 self._changed.wait(None if until == NEVER_S else max(0.0, until - now))
             return None
+
+    def _find_task(self, count: int, room: int, now: float) -> WorkerTask | None:
+        """Return a task that a worker thread can start now, or None. Running items comes before loading more."""
+        task: WorkerTask | None = None
+        idle: list[int] = []
+        # Start with the partitions that this process got last. The oldest ones are the first to go to other processes,
+        # and have to wait for their running items then.
+        for partition, part in reversed(self._live.items()):
+            if part.closing or part.lost:
+                continue
+            if part.load_at <= now and part.needs_block(count):
+                task = task or WorkerTask(part, (), 0)
+                continue
+            items, tries = part.take(count, room, now)
+            if items:
+                task = WorkerTask(part, items, tries)
+                break
+            if part.idle:
+                idle.append(partition)
+        # Forget the partitions that have no work left, so that the next search is shorter.
+        for partition in idle:
+            del self._live[partition]
+        if task is not None and not task.items:
+            task.partition.load_at, task.partition.loading = NEVER_S, True
+        return task
 
     def task_done(self, part: OwnedPartition) -> None:
         """Record that a worker thread has finished running or loading items of the partition ``part``,
