@@ -212,14 +212,14 @@ class DocumentLink:
         """Look at queues and delete unused ones whenever that is due, as the thread of a real client does."""
         client = self._client
         while True:
-            next_at = min(client.news.next_at(), client.rest_at())
+            next_at = min(client.news.next_at(), client.next_cleanup_at())
             if next_at > self._clock.now():
                 self._sleeper = wake = Wake(self._scheduler.task)
                 self._clock.at(min(next_at, self._clock.now() + 3600.0), self._process, wake)
                 await suspended()
                 self._sleeper = None
             operations = [functools.partial(client.look, turnstile) for turnstile in client.news.due()]
-            if client.rest_at() <= self._clock.now():
+            if client.next_cleanup_at() <= self._clock.now():
                 operations.append(functools.partial(client.clear_away))
             for operation in operations:
                 until = self._clock.now() + 1.0

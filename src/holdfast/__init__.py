@@ -1,11 +1,11 @@
-"""holdfast: locks, fenced cells and consistent hashing for services that must stay up and stay right.
+"""holdfast provides distributed locks, stored values that only a lock's holder can write, and consistent hashing.
 
     import holdfast
     hf = holdfast.connect("redis://localhost")
     with hf.lock("invoice:42") as lease:
         ...
 
-Names load on first use, so that importing holdfast costs next to nothing.
+The package imports each of its public classes and functions on first use. This keeps ``import holdfast`` fast.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""``python -m holdfast``: the command."""
+"""Makes ``python -m holdfast`` run the ``holdfast`` command-line tool."""
 
 from .cli import main
 

@@ -1,7 +1,8 @@
-"""The clocks that timeouts and leases rest on.
+"""The clock functions that holdfast uses for timeouts and for the expiry of leases.
 
-Libraries that stop or move the time for tests, such as freezegun, replace `time.monotonic` and `time.time` wherever a
-module has them. They do not find the functions of this module, so a lease goes on as usual.
+Test libraries such as freezegun fake the time by patching `time.monotonic` and `time.time` in every module
+that imports them. They do not recognise the wrappers defined here. So leases follow the real time even while a
+test has frozen the clock.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""`ConsistentHash` and `DistributedLock`, two classes that many tutorials show, with the methods shown there."""
+"""Drop-in replacements for `ConsistentHash` and `DistributedLock`, two classes that programs often copy from tutorials.
+They have the same methods as the tutorial versions.
+"""
 
 from __future__ import annotations
 
@@ -61,10 +63,12 @@ class DistributedLock:
         self._spec(60)
 
     def acquire(self, timeout: float = 60) -> bool:
-        """Acquire the lock for ``timeout`` seconds if it is free, and return True. Return False if it is taken.
+        """Try to acquire the lock without waiting, and return whether that succeeded.
 
-        The lock also counts as taken if this object holds it already. Raises `Unavailable` if the engine could not be
-        reached, and `Misuse` for a timeout that the engine does not support.
+        ``timeout`` is the lock's TTL, not a time to wait: the lock expires after that many seconds. The result is also
+        False if this object already holds the lock.
+
+        Raises `Unavailable` if the backend could not be reached, and `Misuse` if it does not support such a TTL.
         """
         session = self._client.session
         claim_state = leases.new_claim_state(session, self._spec(timeout))

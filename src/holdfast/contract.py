@@ -1,19 +1,23 @@
-"""The interface between holdfast and its engines. An engine builds requests, parses replies, and opens connections.
+"""Defines the interface that each storage backend, such as Redis or etcd, must implement. The code calls a backend an
+engine. An engine builds requests, parses replies, and opens connections.
+
+The interface uses three more terms. A turnstile is a lock's queue. A claim is one client's request in that queue, and
+is "admitted" when it gets the lock. A cell is a stored value that only a lock's holder may write.
 
 All engines keep these rules, and the tests in `testing.contract` check them:
 
-* Every operation may be repeated. The engine recognises a repeated one by the id of the claim, or by the opening and
-  the operation id of a cell, and does nothing twice.
-* A `leave` with ``tombstone`` set, or for an unknown claim, stores a tombstone for `TOMBSTONE_S` seconds. A later
-  `enter` with the id of that claim is answered TOMBSTONED, and a repeated `leave` gets the first reply again.
-* Every operation on a turnstile removes expired claims first. Claims that fit then are admitted and notified.
-* Tokens always rise within a turnstile, in the order of admission. Where they are taken from a clock, they rise even if
-  the engine lost its data, provided that the clock is right.
-* Notifications are hints. They may be lost, repeated or late. Replies contain the same information.
-* The holders of a turnstile are notified once (WANTED) when another claim begins to wait or is refused with ``nowait``.
-  A claim that is admitted while others wait gets WANTED and then ADMITTED. Replies for such a claim have ``wanted``
-  set. An engine without scripts, which would need extra requests for this, may leave these notifications out until the
-  claim is renewed for the first time.
+* Every operation can safely be sent twice. The engine recognises a repeated lock operation by the claim's id. It
+recognises a repeated write to a cell by its operation id, together with the `open` call that allowed the write.
+* A `leave` with ``tombstone`` set, or for an unknown claim, is remembered for `TOMBSTONE_S` seconds. During that time,
+an `enter` with the same claim id is answered TOMBSTONED. A repeated `leave` gets the same reply as the first.
+* Every operation on a queue first removes expired claims. If that makes room, waiting claims are admitted and notified.
+* The fencing tokens of a queue always increase, in the order of admission. Tokens that come from a clock increase even
+after the engine has lost its data, provided that the clock is right.
+* Notifications are only hints. They may be lost, repeated or late. Replies contain the same information.
+* A lock's holders get one WANTED notification when another claim starts to wait, or is refused because of ``nowait``. A
+claim that is admitted while others wait gets WANTED and then ADMITTED. Replies about such a claim have ``wanted`` set.
+* Without server-side scripts, WANTED notifications cost extra requests. Engines that have no scripts may therefore
+leave them out until the holder's first renewal.
 """
 
 from __future__ import annotations
@@ -104,10 +108,11 @@ class BlockingLink(Protocol):
 
     @property
     def lifeline(self) -> int | None:
-        """A file descriptor that keeps this client's leases alive for as long as any process has it
-        open, such as a child process.
+        """A file descriptor by which the backend can tell that this client is still alive. Only SQLite has one; on
+        other backends this is None.
 
-        It is None on most engines.
+        The client counts as alive while any process has the descriptor open. A child process that inherits it thus
+        keeps the client's leases from being freed early if the client is killed.
         """
         ...
 
@@ -132,7 +137,8 @@ class BlockingLink(Protocol):
         ...
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
-        """Notify this client from now on whenever a client joins or leaves the queue ``turnstile``.
+        """Subscribe to changes of the lock ``turnstile``. This client is then notified whenever a client joins
+        or leaves the lock's queue.
 
         Call `listen` first: it sets the function that gets the notifications.
         """
@@ -175,9 +181,10 @@ class AsyncLink(Protocol):
 
 
 class Engine(Protocol):
-    """A storage system that keeps locks and other shared state, such as the Redis at one URL.
+    """The driver for one backend that stores locks and other shared state, such as the Redis server at one URL.
 
-    The methods only build requests, and do no I/O.
+    Its methods build requests and do no I/O. The requests are sent through the connections that
+    `blocking_link` or `async_link` creates.
     """
 
     @property
@@ -197,8 +204,8 @@ class Engine(Protocol):
         ...
 
     def async_link(self) -> AsyncLink:
-        """Return a new link (a client's connections to this engine) for the running event loop. The
-        connections are opened on first use.
+        """Create the object that manages an async client's connections to this backend, on the running event
+        loop. It connects on first use.
         """
         ...
 
@@ -207,36 +214,43 @@ class Engine(Protocol):
         ...
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
-        """Build a request that adds ``claim``, a client's attempt to acquire a lock, to the lock's queue ``turnstile``.
+        """Build a request to acquire the lock ``turnstile``, or to join its queue. ``claim``
+        identifies the client's attempt.
 
-        The result is ADMITTED if the client now holds the lock, and WAITING if it has to wait. With ``nowait``, a claim
-        that would have to wait is not added, and the result is BUSY. The result is TOMBSTONED if this claim has already
-        been released. If it is already in the queue, the result is its current status.
+        The request has one of these results:
 
-        If the claim has to wait or is refused, the lock's holders are told that another client wants the lock.
+        - ADMITTED: the client now holds the lock.
+        - WAITING: the client waits in the queue.
+        - BUSY: the client would have to wait, but ``nowait`` is set. It has not joined the queue.
+        - TOMBSTONED: this request arrived late, after a `leave` for the same attempt.
 
-        Raises `Misuse` if the queue is already in use with a different capacity. Semaphores are exempt, because their
-        size may change (see `core.turnstile`).
+        If the attempt is already in the queue, the result is its current status. On WAITING and BUSY, the lock's
+        holders are told that another client wants the lock.
+
+        Raises `Misuse` if the lock is already in use with a different capacity. Semaphores are exempt, because their
+        capacity may change (see `core.turnstile`).
         """
         ...
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:
-        """Build a request that releases the lock ``turnstile`` or stops waiting for it, by removing the entry
-        ``claim_id`` from the lock's queue.
+        """Build a request that removes the entry ``claim_id`` from a lock's queue, ``turnstile``.
 
-        The lock then passes to the next waiting clients. The request's result says whether the entry
-        existed. If ``tombstone`` is true, the server remembers the removal, so that a delayed `enter`
-        request cannot add the entry again.
+        If the entry holds the lock, the lock passes to the next waiting clients. Otherwise the entry just stops
+        waiting. The request's result says whether the entry existed.
+
+        If ``tombstone`` is true, the server remembers the removal, so that a delayed `enter` request
+        cannot add the entry again.
         """
         ...
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Request[dict[str, ClaimStatus]]]:
-        """Build the requests that reset the TTL of the given claims (entries in lock queues), whether
-        they hold the lock or wait.
+        """Build the requests that reset the TTL of entries in lock queues. Each of the ``items`` is a queue and an
+        entry in it. Both holders and waiters must be renewed.
 
-        The claims are split into batches of limited size, with one request each. A request's result maps each claim's
-        id to its status: ADMITTED (holds the lock), WAITING, or GONE (no longer exists). Notifications about a claim
-        are sent to the ``inbox`` address given in its latest renewal.
+        The items are split into batches of limited size, with one request each. A request's result maps each entry's id
+        to its status: ADMITTED (holds the lock), WAITING, or GONE (no longer exists).
+
+        A renewal also updates where the entry's notifications are sent, to the address in `Claim.inbox`.
         """
         ...
 
@@ -252,21 +266,22 @@ class Engine(Protocol):
         ...
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
-        """Build a request that lists the existing locks, groups and other queues, one page at a time.
+        """Build a request that lists the existing locks, elections, groups and similar objects, one page at a time.
 
-        A queue is listed only if ``prefix`` matches the start of its name or of its address (``kind:name``). For the
+        An object is listed only if ``prefix`` matches the start of its name or of its address (``kind:name``). For the
         first page, leave ``start`` empty; after that, pass the previous page's ``next`` field. The list is not sorted,
-        and a queue may appear on two pages.
+        and an object may appear on two pages.
         """
         ...
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
-        """Build a request that opens a cell (a value that only a lease's holder may write) for writing. The reply
-        contains the cell's value.
+        """Build a request that gives a lock's holder write access to the stored value named ``cell``. The reply
+        contains the current value.
 
-        ``fence`` carries the fencing token of the caller's lease. From then on, the engine refuses writes with an
-        older fence. If the cell was already opened with a newer fence, this request is refused. It can be repeated
-        safely if its reply is lost.
+        ``fence`` contains the holder's fencing token. Once the request has succeeded, the backend refuses writes with
+        older tokens. The request fails if a holder with a newer token has already opened the value.
+
+        If the reply is lost, the request can safely be sent again.
         """
         ...
 
@@ -287,10 +302,11 @@ class Engine(Protocol):
         ...
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:
-        """Build a request that reads a cell (a stored value with keyed entries).
+        """Build a request that reads the stored record named ``cell``. The record has two parts: a main value, and
+        a set of key-value entries.
 
-        ``keys`` says which entries to read; None means all. ``with_value=False`` leaves out the value, which saves time
-        if it is large.
+        ``keys`` says which entries to read; None means all. ``with_value=False`` leaves out the main value, which
+        saves time if it is large.
         """
         ...
 

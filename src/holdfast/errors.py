@@ -24,10 +24,10 @@ class LeaseLost(HoldfastError):
 
 
 class StaleToken(HoldfastError):
-    """A write was refused, because a newer holder of the lock uses the data.
+    """A write was refused, because its fencing token is too old: a newer holder of the lock has taken over the data.
 
-    ``maybe_written`` is True if the write was sent twice because the first reply was lost. The first attempt may then
-    have been written before the newer holder came. Otherwise nothing was written.
+    Normally nothing was written. The exception is a write that was sent twice because its first reply was lost. Then
+    ``maybe_written`` is True: the first attempt may have succeeded, and only the second was refused.
     """
 
     maybe_written = False
@@ -60,11 +60,12 @@ def other_layout(what: str, found: object, known: int) -> Misuse:
     """
     if (number := str(found)).isdecimal() and int(number) < known:
         return Misuse(
-            f"{what} has layout {found}, of an older release of holdfast; this one reads layout {known} only: "
-            "use the release before, which reads both"
+            f"{what} has layout {found}, a storage format of an older release of holdfast, but this release "
+            f"reads only layout {known}: use the previous release of holdfast, which reads both formats"
         )
     return Misuse(
-        f"{what} has layout {found}, of a newer release of holdfast; this one reads layout {known} at most: upgrade"
+        f"{what} has layout {found}, a storage format of a newer release of holdfast, but this release reads "
+        f"layout {known} at most: upgrade holdfast"
     )
 
 

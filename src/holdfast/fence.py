@@ -45,7 +45,7 @@ class HasToken(Protocol):
 
 
 def token_of(token: int | HasToken) -> int:
-    """Return the fencing token of a lease as a number. A number is returned unchanged.
+    """Return a fencing token as a number. ``token`` is either a lease or the number itself.
 
     Raises `Misuse` for anything else.
     """
@@ -63,10 +63,12 @@ def token_of(token: int | HasToken) -> int:
 def sql(
     table: str, key: Mapping[str, Any], token: int | HasToken, *, column: str = "fence", mark: str = "%s"
 ) -> tuple[str, list[Any]]:
-    """Return the UPDATE statement that checks a fencing token against a table row and stores it, and its parameters.
+    """Return an UPDATE statement and its parameters, for checking a fencing token against a table row.
 
-    Use this with database drivers that the function `row` does not support. The statement changes one row, or none if a
-    newer holder of the lock has written the row. ``mark`` is the driver's placeholder for a parameter.
+    Use this with database drivers that the function `row` does not support. The statement stores the token in the
+    ``column`` of the row that ``key`` identifies. It changes no row if a newer holder of the lock has written there.
+
+    ``mark`` is the driver's placeholder for a parameter, such as ``%s`` or ``?``.
     """
     for name in (table, column, *key):
         if not _NAME.fullmatch(name):
@@ -92,14 +94,18 @@ def row(
     column: str = "fence",
     mark: str = "%s",
 ) -> None:
-    """Check a lease's fencing token against a row of an SQL table, and store the token in that row. Call
-    this first in a transaction.
+    """Make sure that no newer holder of the lock has written a row of an SQL table, and store the
+    fencing token in that row.
 
-    The row stays locked until the end of the transaction, and lock holders with a lower token are refused from now on.
+    Call this first in a transaction. The row stays locked until the transaction ends, and lower
+    tokens are refused from now on.
 
-    ``cursor`` is a cursor of any PEP 249 driver, and ``mark`` is that driver's parameter placeholder (``?`` for
-    sqlite3). ``key`` identifies the row, as in ``{"id": 42}``. The table needs a ``column`` for the tokens, such as
-    ``fence bigint NOT NULL DEFAULT 0``.
+    ``cursor`` is a cursor of any PEP 249 driver. ``key`` identifies the row, as in ``{"id": 42}``. ``token`` is your
+    lease or its fencing token.
+
+    The keyword argument ``column`` names the table's column for tokens, defined for example as
+    ``fence bigint NOT NULL DEFAULT 0``. The keyword argument ``mark`` is the driver's parameter
+    placeholder (``?`` for sqlite3).
 
     Raises `StaleToken` if a newer holder has written the row, and `Misuse` if there is no such row.
     """
@@ -110,12 +116,14 @@ def row(
     cursor.execute(f"SELECT {column} FROM {table} WHERE {where}", [*key.values()])
     found = cursor.fetchone()
     if found is None:
-        raise Misuse(f"the table {table} has no row with {dict(key)}; insert the row before it is fenced")
+        raise Misuse(
+            f"the table {table} has no row with {dict(key)}; insert the row before you check a fencing token against it"
+        )
     if found[0] == token_of(token):
         return  # rowcount was 0 only because MySQL drivers do not count unchanged rows
     raise StaleToken(
-        f"token {token_of(token)} is older than {found[0]}, under which the row {dict(key)} of {table} was written: "
-        "another client has held the lock since"
+        f"token {token_of(token)} is older than token {found[0]}, which is stored in the row {dict(key)} of "
+        f"{table}: another client has held the lock in the meantime"
     )
 
 
@@ -195,5 +203,7 @@ def _result(reply: Any, token: int, key: str) -> Any:
     running the command. Raises `StaleToken` if ``token`` was too old for ``key``.
     """
     if not reply[0]:
-        raise StaleToken(f"token {token} is too old for the key {key!r}: another client has held the lock since")
+        raise StaleToken(
+            f"token {token} is too old for the key {key!r}: another client has held the lock in the meantime"
+        )
     return reply[1] if len(reply) > 1 else None

@@ -1,7 +1,8 @@
-"""Adapters for the locks of other libraries, which `Both` holds together with a lock of holdfast.
+"""Adapters that give the locks of other libraries a common interface. `Both` uses them to hold such a lock
+together with a holdfast lock.
 
-An adapter acquires one lock object once. The adapter's class is chosen by the module in which the lock's class was
-defined, so that no library is imported which the program does not use.
+A new adapter is created for each acquisition. Its class is chosen from the name of the module that defines the lock's
+class. This avoids importing libraries that the program does not use.
 """
 
 from __future__ import annotations
@@ -49,9 +50,10 @@ class PlainLock:
             self.release_lock()
 
     def release_lock(self) -> Any:
-        """Release the lock with the library's own method.
+        """Call ``release()`` on the wrapped third-party lock.
 
-        If that succeeds, the lock is not released again later, because another client may hold it by then.
+        After a success, the clean-up method `undo` will not release the lock a second time. Another
+        client may hold it by then.
         """
         self.taken = False
         try:
@@ -63,16 +65,18 @@ class PlainLock:
     def raise_lost(self, cause: BaseException | None = None) -> NoReturn:
         """Raise `LeaseLost` to report that the wrapped third-party lock was lost before it was released."""
         raise LeaseLost(
-            f"the old lock ({type(self.lock).__module__}) was lost before its release, while it was held together "
-            "with a holdfast lock by Both()"
+            "the old lock, which is the first argument of Both() and comes from "
+            f"{type(self.lock).__module__}, was lost before its release"
         ) from cause
 
 
 class HoldfastLock(PlainLock):
-    """An adapter that lets a holdfast lock be used as the ``old`` argument of `Both`.
+    """An adapter for a holdfast lock that is passed to `Both` as the ``old`` lock.
 
-    `Both` holds an old and a new lock together, and the old one normally comes from another library. Unlike such locks,
-    a holdfast lock needs no clean-up after an interrupted ``acquire``.
+    `Both` holds an old and a new lock together while a program migrates from one to the other. Both may be holdfast
+    locks, for example on two different servers.
+
+    A holdfast lock cleans up by itself after an interrupted ``acquire``, so this adapter need not do that.
     """
 
     marked = True
@@ -198,8 +202,8 @@ class KazooLock(PlainLock):
     def __init__(self, lock: Any) -> None:
         if not hasattr(lock, "_exclude_names"):
             raise Misuse(
-                "Both() takes the Lock, ReadLock and WriteLock of kazoo, not its Semaphore or leases; pass one "
-                "of these three as the first argument"
+                "kazoo's Semaphore and leases are not supported by holdfast's Both(): pass a kazoo Lock, "
+                "ReadLock or WriteLock as the first argument"
             )
         super().__init__(lock)
         self.errors: Any = import_module("kazoo.exceptions")
@@ -224,7 +228,9 @@ class KazooLock(PlainLock):
         return False
 
     async def renew(self) -> bool:
-        """Return whether the lock still exists in ZooKeeper. kazoo itself keeps the lock alive."""
+        """Return whether the lock is still held. There is nothing to renew, because kazoo keeps
+        its ZooKeeper session alive.
+        """
         return self.lock._find_node() is not None
 
     async def release(self) -> None:
@@ -234,7 +240,10 @@ class KazooLock(PlainLock):
             self.raise_lost()
 
     async def undo(self) -> None:
-        """Delete the lock's node in ZooKeeper, if there is one. kazoo's own clean-up may fail to do so."""
+        """Clean up after a failed or interrupted use of the lock, by deleting its znode if one is left.
+
+        kazoo does not always delete the znode itself, and a leftover one would block other clients.
+        """
         with contextlib.suppress(self.errors.NoNodeError):
             if node := self.lock._find_node():
                 self.lock._delete_node(node)

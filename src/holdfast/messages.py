@@ -1,4 +1,6 @@
-"""Log lines and messages for people, in which text of users stays text."""
+"""Makes user-supplied text safe for logs and messages. Control characters, including newlines, are replaced, and
+passwords in URLs are hidden.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +10,10 @@ from .secret_url import without_passwords
 
 
 def printable(text: str) -> str:
-    """Return a text as one line, without control characters and passwords in URLs.
+    """Return ``text`` in a form that is safe to print on one line. Replace control characters, and
+    hide any passwords in URLs.
 
-    Names and owners need this, since any user of the engine can choose them.
+    Use this for the names of locks and their holders, since any client of the server can choose those.
     """
     text = without_passwords(text)
     if text.isprintable():

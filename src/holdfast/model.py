@@ -1,4 +1,8 @@
-"""The immutable data that holdfast and its engines exchange: turnstiles, claims, cells and notifications."""
+"""The immutable data types that holdfast's client code exchanges with its storage backends, such as Redis.
+
+They describe locks (`Turnstile`), requests for locks (`Claim`), the stored values that locks
+protect, and notifications.
+"""
 
 from __future__ import annotations
 
@@ -69,8 +73,8 @@ class Turnstile:
 class Claim(NamedTuple):
     """One client's entry in the queue of a lock, semaphore, election or group.
 
-    The engine sends notifications about this entry to the address ``inbox``. Other clients can read ``owner`` and
-    ``payload``.
+    ``inbox`` names the channel on which the client receives notifications about this entry. ``owner`` is a readable
+    name for the client, and ``payload`` is any data that it attaches. Other clients can read both.
     """
 
     id: str
@@ -86,7 +90,7 @@ class Claim(NamedTuple):
 class State(enum.IntEnum):
     """The status of a claim (a client's entry in the queue of a lock).
 
-    Different releases exchange these numbers, so none may ever get a new meaning.
+    Never change the meaning of an enum value. Different versions of holdfast send these values to each other.
     """
 
     ADMITTED = 1
@@ -101,9 +105,9 @@ class State(enum.IntEnum):
 
 
 class ClaimStatus(NamedTuple):
-    """The engine's reply to a request that joins the queue of a lock or renews a lease.
+    """The server's reply when a client asks for a lock or renews its lease.
 
-    ``wanted`` is set if other clients wait for the lock. A waiting client should ask again after ``check_in_s``
+    ``wanted`` is True if other clients are waiting for the lock. A waiting client should ask again after ``check_in_s``
     seconds, when the leases of the clients ahead of it may have expired.
     """
 
@@ -114,9 +118,9 @@ class ClaimStatus(NamedTuple):
 
 
 class ClaimView(NamedTuple):
-    """One client's entry in the queue of a lock, as the engine lists it.
+    """One client's entry in the queue of a lock, as reported by the server.
 
-    The client joined ``age_s`` seconds ago. The entry expires in ``remaining_s`` seconds unless it is renewed.
+    The entry was added to the queue ``age_s`` seconds ago. It expires in ``remaining_s`` seconds unless it is renewed.
     """
 
     id: str
@@ -133,8 +137,8 @@ class ClaimView(NamedTuple):
 class Snapshot:
     """The queue of a lock, semaphore, election or group at one moment.
 
-    ``capacity`` is the total number of permits, or 0 if the queue is empty. If the clients of a semaphore specified
-    different capacities, it is that of the last client.
+    ``capacity`` is the total number of permits, or 0 if the queue is empty. If the clients of a semaphore disagree
+    about the capacity, the client that joined the queue last decides.
     """
 
     kind: str
@@ -184,16 +188,16 @@ class Fence(NamedTuple):
     holder's lease, and then by ``opening``, which counts how often the client has opened the cell with that lease.
     """
 
-    turnstile: str  # This identifies the lock whose lease permits the write, by its `Turnstile.address`.
+    turnstile: str  # the address that identifies the lock held by the writer
     token: int
     claim: str  # the id of the holder's entry in the lock's queue (`Claim.id`)
     opening: int
 
 
 class Change(NamedTuple):
-    """A change of one entry of a cell (a stored value with keyed entries). ``value=None`` deletes the entry.
+    """A request to set or delete one key in a `Cell`, which stores key-value entries on the server.
 
-    With ``create``, an existing entry is left as it is.
+    ``value=None`` deletes the key. ``create=True`` sets the key only if it does not exist yet.
     """
 
     key: str
@@ -202,14 +206,17 @@ class Change(NamedTuple):
 
 
 class CellReply(NamedTuple):
-    """The server's reply to a request to open or write a cell, a stored value that only a lock's holder may write.
+    """The server's reply to a request to open or write a cell.
 
-    ``accepted`` is False if another client has opened or written the cell in the meantime. ``foreign`` is True if a
-    different lock protects the cell; ``turnstile`` then names that lock. ``applied`` has a flag for each requested
-    `Change` to the cell's entries, which says whether it was made.
+    A cell is a stored value, with optional key-value entries, that only a lock's holder may write. The holder must open
+    the cell first, which shuts out earlier holders.
 
-    ``unsure`` is True if a write was refused, but some servers may have stored it anyway. Clients may then still
-    read the written value later.
+    * ``accepted`` is False if another client has opened or written the cell in the meantime.
+    * ``applied`` says, for each requested `Change` to an entry, whether it was made.
+    * ``foreign`` is True if a different lock protects the cell. The field ``turnstile`` is
+    then the address of that lock.
+    * ``unsure`` is True if a write was refused, but some servers may have stored it anyway.
+    Later reads may then return it.
     """
 
     accepted: bool
@@ -226,7 +233,8 @@ class CellReply(NamedTuple):
 class CellSnapshot:
     """The content of a cell (a value that only a lock's holder may write) at one moment, read without holding the lock.
 
-    If no holder has ever opened the cell for writing, ``token`` and ``version`` are 0.
+    ``version`` rises with each write. ``token`` is the fencing token of the last lock holder that got write access.
+    Both are 0 if no holder has ever had write access.
     """
 
     value: bytes | None = None

@@ -1,7 +1,10 @@
-"""Copying clients and stores, and passing them to other processes, as arguments that multiprocessing pickles.
+"""Support for pickling and copying holdfast's clients and stores, so that they can be passed to
+`multiprocessing` workers.
 
-Only the arguments that made the object are pickled. The other process makes one like it, which connects by itself.
-Within a process, a copy of a client is the client itself.
+Only the arguments that created the object are pickled. The other process creates a new object from
+them, with its own connections.
+
+`copy.copy` and `copy.deepcopy` do not duplicate a client. They return the same object.
 """
 
 from __future__ import annotations
@@ -45,10 +48,10 @@ _restored: dict[bytes, Any] = {}
 
 
 def reduce(kind: str, make: Callable[[], Any], is_closed: bool) -> tuple[Callable[[bytes], Any], tuple[bytes]]:
-    """Return the result of ``__reduce__`` for an object that another process recreates by calling ``make``.
+    """Return the result of ``__reduce__`` for an object that another process recreates by calling ``make()``.
 
-    ``kind`` names the object in error messages. Raises `Misuse` if the object is closed, or if the arguments bound to
-    ``make`` cannot be pickled.
+    ``make`` is typically a `functools.partial` that holds the object's constructor arguments. ``kind`` names the object
+    in error messages. Raises `Misuse` if the object is closed, or if ``make`` cannot be pickled.
     """
     if is_closed:
         raise Misuse(f"this {kind} was closed, and cannot be passed to another process")

@@ -1,6 +1,7 @@
-"""Files and folders that only their owner can use, whatever the umask is.
+"""Creates files and folders with private permissions, whatever the umask is.
 
-A folder with the setgid bit is made for a group. What holdfast creates there can be used by the whole group.
+Normally only the owner can use them. The exception is inside a shared folder, one that is group-writable and has the
+setgid bit. There the folder's whole group can use them.
 """
 
 from __future__ import annotations
@@ -28,11 +29,12 @@ def make_file(path: Path) -> None:
     """Create an empty file. Do nothing if it exists."""
     if path.exists():
         return
+    # On POSIX, closing a file drops all of this process's locks on it, including SQLite's. So create and close the file
+    # under a temporary name, where SQLite cannot have locked it.
     draft = new_draft(path)
     give_to_owner(draft, path.parent)
-    # The file was created and closed under a temporary name, because closing it under its real name could release locks
-    # that SQLite holds on it in this process. Now give it its real name. Errors are ignored: the link fails if another
-    # process has just created the file, or if the file system has no hard links or permissions.
+    # Give the file its real name. It does no harm if that fails: another process may have just created the file, or the
+    # file system may not support hard links.
     with contextlib.suppress(OSError):
         os.link(draft, os.path.realpath(path))
     os.unlink(draft)

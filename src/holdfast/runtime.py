@@ -1,6 +1,7 @@
-"""The interface between protocols and the rest of the world: time, the engine, notifications and background work.
+"""Defines `Runtime`, the interface through which the code for locks and elections reaches the outside world.
 
-Protocols import no clock, socket, thread or event loop. They use a `Runtime` only.
+It covers the clock, requests to the backend, notifications and background work. The code for locks and elections uses
+only this interface, and never imports a clock, socket, thread or event loop itself.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ class Mailbox(Protocol):
     """A queue of notifications for one waiting thread or task."""
 
     def post(self, signal: Signal) -> None:
-        """Add a notification, and wake the thread or task that waits.
+        """Put the notification ``signal`` into this queue, and wake the thread or task that waits for one.
 
         Never blocks; any thread or finalizer may call this.
         """
@@ -107,7 +108,7 @@ class Runtime(Protocol):
         """Ask the engine for a notification whenever a client joins or leaves the queue ``turnstile``."""
 
     async def unwatch(self, turnstile: Turnstile) -> None:
-        """Ask the engine to send no more notifications about the queue ``turnstile``."""
+        """Unsubscribe from the backend's notifications about the lock ``turnstile``."""
 
     async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
         """Run ``cleanup`` to completion, even if the caller is interrupted or cancelled meanwhile.
@@ -117,7 +118,7 @@ class Runtime(Protocol):
         """
 
     def spawn(self, protocol: Coroutine[Any, Any, None], name: str) -> object:
-        """Run a coroutine in the background, in a thread or task with this name."""
+        """Run the coroutine ``protocol`` in the background, in a thread or task called ``name``."""
         ...
 
     def notify(self, callback: Callable[..., Any], *args: Any) -> None:

@@ -1,4 +1,4 @@
-"""URLs with passwords, and what keeps these out of messages, logs and reports of local variables."""
+"""Keeps the passwords in URLs out of messages, logs, and tracebacks that show local variables."""
 
 from __future__ import annotations
 
@@ -69,9 +69,9 @@ class _UrlPart(str):
 
 
 def without_passwords(text: str) -> str:
-    """Return a message with ``***`` in place of the passwords in its URLs.
+    """Return ``text`` with the passwords in its URLs replaced by ``***``.
 
-    The example ``user:password@`` stays, which messages use to explain how a URL is written.
+    The literal ``user:password@`` is left alone, because messages use it to show how a URL is written.
     """
     return _URL.sub(_masked_in_text, text) if "@" in text or "=" in text else text
 

@@ -29,7 +29,7 @@ def decode_text(data: bytes) -> str:
     """Return the contents of a text file. Raises `UnicodeDecodeError` if it is neither UTF-8 nor UTF-16."""
     mark, encoding = _detect(data)
     text = data[len(mark) :].decode(encoding)
-    if encoding != "utf-8" and _is_joined(text, is_end=True):
+    if encoding != "utf-8" and _has_appended_utf8(text, is_end=True):
         raise UnicodeDecodeError(encoding, data, len(data) - 1, len(data), "the file has two encodings")
     # Remove the byte-order marks that concatenating files leaves at the start of lines.
     return text.replace("\n\ufeff", "\n")
@@ -41,10 +41,11 @@ def input_lines(stream: BufferedIOBase) -> Iterator[bytes]:
 
 
 def input_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
-    """Read ``stream``, and yield its lines in batches, encoded in UTF-8 and without their line endings.
+    """Read ``stream``, and yield lists of its lines, without their line endings. Each list has the complete lines that
+    have just arrived, so no line is held back.
 
-    Every line is yielded as soon as it can be read. Bytes that are neither UTF-8 nor UTF-16 are passed on unchanged,
-    because a line may be a file name, which can contain any bytes. Raises `Misuse` if a line has a NUL byte.
+    The input may be UTF-8 or UTF-16, and the lines are yielded in UTF-8. Other bytes are passed on unchanged, because a
+    line may be a file name in any encoding. Raise `Misuse` if a line has a NUL byte.
     """
     number = 0
     parts: list[bytes] = []
@@ -67,11 +68,11 @@ def input_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
 def checked_blocks(
     blocks: Iterable[list[bytes]], what: str, tell: Callable[[str], None], *, any_bytes: bool = False
 ) -> Iterator[list[bytes]]:
-    """Yield each block of input lines without its empty lines, and warn about suspicious lines, such as
+    """Yield each block of input lines without its empty lines. Warn about suspicious lines, such as
     one that ends with a space.
 
-    ``tell`` is called with one warning for each kind of problem. ``what`` is what the warnings call a line, such as
-    "key". With ``any_bytes``, there is no warning about lines that are not UTF-8.
+    ``tell`` is called with the warning, once for each kind of problem. ``what`` names the kind of input in the
+    warnings, such as "key". Pass ``any_bytes=True`` to accept lines that are not UTF-8 without a warning.
     """
     told: set[str] = set()
     for block in blocks:
@@ -141,24 +142,26 @@ def _utf8(stream: BufferedIOBase) -> Iterator[bytes]:
         for block in blocks:
             text = decoder.decode(block)
             end = text or end
-            if _is_joined(text, is_end=False):
+            if _has_appended_utf8(text, is_end=False):
                 raise UnicodeError
             yield text.encode()
         decoder.decode(b"", final=True)
-        if _is_joined(end, is_end=True):
+        if _has_appended_utf8(end, is_end=True):
             raise UnicodeError
     except UnicodeError as wrong:
         raise Misuse(
-            f"the input begins as {encoding[:6].upper()}, but not all of it is in that encoding: save it as UTF-8"
+            f"the start of the input is encoded as {encoding[:6].upper()}, but not all of it is in that "
+            "encoding: save it as UTF-8"
         ) from wrong
 
 
-def _is_joined(text: str, *, is_end: bool) -> bool:
-    """Return whether ``text`` comes from a UTF-16 file to which UTF-8 lines were appended, as ``>>``
-    does in some Windows shells.
+def _has_appended_utf8(text: str, *, is_end: bool) -> bool:
+    """Return whether ``text`` seems to come from a UTF-16 file with UTF-8 lines appended. ``>>`` creates such
+    files in some Windows shells.
 
-    When such lines are decoded as UTF-16, their line ends turn into characters of the Gurmukhi script, so this function
-    looks for those. ``is_end`` is True if ``text`` is the last part of the input.
+    ``text`` was decoded as UTF-16. That pairs a UTF-8 newline (byte 0x0A) with the byte before it, which
+    gives a character from U+0A00 to U+0A7F. This function looks for such characters. Pass ``is_end=True`` for
+    the last part of the input.
     """
     return "\u0a0d" in text or (is_end and "\u0a00" <= text[-1:] <= "\u0a7f")
 
@@ -175,10 +178,13 @@ def _undecided(head: bytes) -> bool:
 
 
 def _detect(head: bytes) -> tuple[bytes, str]:
-    """Return the byte-order mark at the start of a text, which may be empty, and the text's encoding."""
+    """Return the byte-order mark and the encoding of a text that starts with the bytes ``head``.
+
+    If the text has no byte-order mark, ``b""`` is returned in its place.
+    """
     for mark, encoding in _MARKS:
-        # The input may be a list of file names whose first bytes only look like a UTF-16 byte-order mark. So also
-        # require a NUL byte, which every UTF-16 newline has.
+        # The input may list file names, which can contain any bytes, even those of a UTF-16 byte-order mark. But they
+        # never contain a NUL byte, while every UTF-16 newline does. So require one for UTF-16.
         if head.startswith(mark) and (encoding == "utf-8" or b"\0" in head):
             return mark, encoding
     # Some Windows programs write UTF-16 without a byte-order mark. Detect that from the first newline, which has a

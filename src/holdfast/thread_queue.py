@@ -1,4 +1,8 @@
-"""A queue between threads whose timed `get` always returns."""
+"""`ThreadQueue`, a queue between threads that replaces `queue.SimpleQueue`.
+
+In CPython 3.11 and 3.12, ``SimpleQueue.get(timeout=…)`` can ignore its timeout and hang. This queue
+always honours the timeout.
+"""
 
 from __future__ import annotations
 

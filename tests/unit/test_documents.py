@@ -484,7 +484,7 @@ def test_tokens_rise_though_the_document_was_deleted_meanwhile() -> None:
         one.leave("a")
         one.now += 4000
         one.wall += 4000
-        assert one.client.rest_at() <= one.now
+        assert one.client.next_cleanup_at() <= one.now
         one.clear_away()
         assert store.list("queue.", "", 1.0) == []
         one = Machine(store, now=one.now, wall=one.wall - 1000)  # a machine whose clock is late

@@ -1,4 +1,4 @@
-"""Two locks that are held together, for a move from another library's lock to one of holdfast."""
+"""Helps a running system migrate from another library's lock to a holdfast lock, by holding both locks at once."""
 
 from __future__ import annotations
 
@@ -17,14 +17,13 @@ from .lock import Lock
 
 
 class Both:
-    """Another library's lock and holdfast's lock (``old`` and ``new``), acquired and released together.
+    """A pair of locks that are acquired and released together: ``old`` from another library, and ``new`` from holdfast.
 
-    Use it to move a running system from the old lock to the new one. The first release of your program uses the old
-    lock, the second one `Both`, and the third one the new lock. So two releases that run side by side always have a
-    lock in common.
+    Use it to migrate a running system in three steps. Version 1 of your program uses the old lock, version 2 uses
+    `Both`, and version 3 uses the new lock. Two versions that run side by side then always have a lock in common.
 
-    The old lock is acquired first and released last. ``old`` can also be a function that returns a lock. It is called
-    for each `acquire`, which is needed if the library's lock objects cannot be shared. See docs/migrating.md.
+    The old lock is acquired first and released last. If its library does not allow lock objects to be shared, pass a
+    function that creates one as ``old``. That function is called for each `acquire`. See docs/migrating.md.
     """
 
     __slots__ = ("_new", "_old")
@@ -32,8 +31,8 @@ class Both:
     def __init__(self, old: Any, new: Lock) -> None:
         if not isinstance(new, Lock):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise Misuse(
-                f"the new lock must be made by holdfast.aio.connect(), not {new!r}; pass Both() a lock of that "
-                "client as its second argument"
+                "the second argument of Both(), the new lock, must be a holdfast lock such as "
+                f"holdfast.aio.connect(url).lock(name), not {new!r}"
             )
         both.check_pair(old, new)
         self._old = old
@@ -41,7 +40,7 @@ class Both:
 
     @property
     def name(self) -> str:
-        """The name of the holdfast lock (``new``) that this object acquires together with another library's lock."""
+        """The name of the holdfast lock that this object acquires together with another library's lock."""
         return self._new.name
 
     async def acquire(self, timeout_s: float | None = None) -> Lease:
@@ -58,13 +57,14 @@ class Both:
         new = self._new
         session, spec = self._live()
         waits_s = spec.timeout_s if timeout_s is None else timeout_s
-        # Validate the lock's options first, so that invalid ones raise `Misuse` before anything is acquired.
+        # The caller may already hold the holdfast lock. If waiting for it again would deadlock, this call raises an
+        # error before either lock is acquired.
         leases.strategy_for(session, spec, waits_s, in_block=block is not None)
         lease = await self._acquire_pair(new.acquire, waits_s, block)
         if lease is None:
             raise AcquireTimeout(
-                f"{spec.turnstile.address} was not acquired, because the old lock (the other library's lock, "
-                "which is acquired first) was not free in time"
+                f"{spec.turnstile.address} was not acquired, because the old lock was not free in time; the "
+                "old lock is the first argument of Both(), and is acquired first"
             )
         return lease
 
@@ -78,9 +78,11 @@ class Both:
     async def _acquire_pair(
         self, new: Callable[[float | None], Awaitable[Lease | None]], timeout_s: float | None, block: Both | None = None
     ) -> Lease | None:
-        """Acquire two locks in order: first the third-party lock that this object wraps, and then holdfast's lock.
+        """Acquire another library's lock, and then a holdfast lock. Return the lease of the holdfast lock, or None if
+        one of the locks was not free in time.
 
-        ``new`` is called to acquire holdfast's lock. Its argument is the number of seconds that remain of the timeout.
+        ``new`` is a function that acquires the holdfast lock, given the seconds that remain of the timeout. ``block``
+        is the object whose ``async with`` statement is being entered, or None for a direct call.
         """
         session, spec = self._live()
         old = foreign_locks.adapter_for(self._old, on_tasks=True)
@@ -88,9 +90,10 @@ class Both:
         return lease
 
     async def release(self) -> None:
-        """Release both locks, ``old`` and ``new``, undoing the current task's most recent acquisition of them.
+        """Release the holdfast lock and the other library's lock, which the current task acquired together. If it
+        acquired the pair several times, undo only the latest acquisition.
 
-        Raises `Misuse` if the task does not hold them, and `LeaseLost` if one of them was lost before.
+        Raises `Misuse` if the task does not hold the locks, and `LeaseLost` if one of them was already lost.
         """
         pair = both.pop(*self._live())
         await both.release(pair, pair.lease.release)

@@ -1,4 +1,4 @@
-"""The client of the asyncio API, which makes everything else."""
+"""The asyncio `Client`, which applications use to create locks, elections and holdfast's other shared objects."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Client(AsyncClientBase):
     def lock(self, name: str, **options: Unpack[LockOptions]) -> Lock: ...
 
     def lock(self, name: str, **options: Unpack[LockOptions]) -> Lock:
-        """Return a lock that one holder at a time can have. `LockOptions` lists the options."""
+        """Return a mutual-exclusion lock called ``name``. `LockOptions` lists the keyword arguments that it accepts."""
         engine = self._engine.capabilities
         if not options and type(name) is str:
             return Lock(self, lock_options.plain_mutex(engine, name))
@@ -110,11 +110,13 @@ class Client(AsyncClientBase):
         return Group(self, groups.group_turnstile(self.capabilities, name))
 
     def election(self, name: str, ttl_s: float | None = None, on_unsure: OnUnsure = "stop") -> Election:
-        """Return an election, in which one of many processes leads at a time.
+        """Return the leader election called ``name``, in which one of many processes leads at a time.
 
-        A leader that died is replaced after at most ``ttl_s`` seconds: 15 by default, or the session timeout of an
-        engine with sessions. With ``on_unsure="stop"`` a leadership ends at the first renewal that fails; with
-        ``"keep_until_deadline"`` renewals are tried again until the lease expires.
+        A leader that dies is replaced within ``ttl_s`` seconds. The default is 15. On backends that tie leases to a
+        client session, such as ZooKeeper, it is the session timeout.
+
+        ``on_unsure`` says what happens if the leader fails to renew its lease. With the default, ``"stop"``, it stops
+        being the leader at once. With ``"keep_until_deadline"``, it keeps trying until the lease expires.
         """
         return Election(self, elections.rules(self.capabilities, name, ttl_s, on_unsure))
 

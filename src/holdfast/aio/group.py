@@ -1,4 +1,6 @@
-"""Groups of the asyncio API: which processes are alive."""
+"""Group membership for the asyncio API. Processes join a named group, so that others can
+see which of them are alive.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +27,13 @@ class Group:
         self._client, self._turnstile = client, turnstile
 
     async def join(self, payload: bytes = b"", ttl_s: float | None = None) -> Lease:
-        """Become a member, and return the lease of the membership.
+        """Add this process to the group, and return a lease that represents its membership.
 
-        The membership lasts until the lease is released or lost, or the client is closed, even if the returned object
-        is thrown away. ``payload``, at most 4096 bytes, is shown to all who list the members. If this process dies, it
-        is listed for at most ``ttl_s`` seconds more: 15 by default, or the session timeout of an engine with sessions.
+        The membership lasts until the lease is released or lost, or the client is closed. Discarding the returned
+        object does not end it. ``payload``, at most 4096 bytes, is shown to all who list the members.
+
+        If this process dies, it stays listed for at most ``ttl_s`` seconds. The default is 15. On backends that tie
+        leases to a client session, such as ZooKeeper, it is the session timeout.
         """
         session = self._client.session
         claim_state = groups.new_member(session, self._turnstile, payload, ttl_s)
@@ -38,10 +42,10 @@ class Group:
         return leases.hand_out(lease)
 
     async def members(self, timeout_s: float | None = None) -> list[Member]:
-        """Return the live members, in the order in which they joined.
+        """Return the live members of this group of processes, in the order in which they joined.
 
-        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds, by default the client's
-        ``patience_s``.
+        Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
+        request timeout, ``patience_s``.
         """
         return await groups.members(self._client.session, self._turnstile, timeout_s)
 
@@ -56,17 +60,23 @@ class Group:
         return follow(session, groups.watch(session, self._turnstile), timeout_s)
 
     def events(self, timeout_s: float | None = None, *, threshold: float = THRESHOLD) -> AsyncIterator[MemberEvent]:
-        """Yield a `MemberEvent` for each change of a member. Present members come first, as JOINED.
+        """Yield a `MemberEvent` whenever a process joins this group, leaves it, or seems to have failed. The iterator
+        starts with a JOINED event for each current member.
 
-        The kinds are JOINED; SUSPECT, if a member has sent no heartbeat for unusually long; ALIVE, if a suspect sends
-        one again; LEFT, if a member released its lease; and GONE, if its lease expired. SUSPECT is only a hint for
-        routing requests: the member may be alive.
+        The other kinds of event are:
 
-        ``threshold`` says how unlikely the silence of a suspect must be. At the default of 8, one healthy member in
-        ``10 ** 8`` would be silent for as long.
+        - SUSPECT: the member has sent no heartbeat for unusually long. It may still be alive, so use this only as a
+          hint for routing requests.
+        - ALIVE: a suspected member has sent a heartbeat again.
+        - LEFT: the member has released its lease.
+        - GONE: the member's lease has expired.
 
-        The iterator ends when there was no event for ``timeout_s`` seconds; by default it never ends. While the engine
-        is out of reach the iterator waits; it raises `Unavailable` if the timeout ends meanwhile.
+        A higher ``threshold`` tolerates a longer silence before SUSPECT. At the default of 8, the chance that a healthy
+        member is silent for that long is 1 in ``10 ** 8``.
+
+        The iterator ends when there was no event for ``timeout_s`` seconds; by default it never ends. It keeps
+        waiting during an outage of the backend. If the timeout expires during an outage, it raises `Unavailable`
+        instead of ending normally.
         """
         session = self._client.session
         return follow(session, groups.MemberEvents(session, self._turnstile, threshold), timeout_s)
@@ -75,11 +85,11 @@ class Group:
         """Return a `Health` object that shows which members of this group are alive. It is updated in the
         background until you close it.
 
-        A member is suspected of having failed if its heartbeats stop for unusually long. A higher ``threshold``
-        tolerates a longer silence. At the default of 8, the chance that a healthy member is silent for that long is 1
-        in ``10 ** 8``. The method `events` has the same argument.
+        A member is suspected of having failed if its heartbeats stop for unusually long. A higher
+        ``threshold`` tolerates a longer silence. At the default of 8, the chance that a healthy member is
+        silent for that long is 1 in ``10 ** 8``.
 
-        Raises `Unavailable` if the engine cannot be reached.
+        Raises `Unavailable` if the backend cannot be reached.
         """
         health = Health(self._client.session, self._turnstile, threshold)
         await health._open()  # pyright: ignore[reportPrivateUsage]

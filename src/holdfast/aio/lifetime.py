@@ -1,4 +1,6 @@
-"""When an asyncio client opens its sessions, and what happens to them after a fork and at the end."""
+"""Opens and closes the connections of an asyncio client. It also stops a forked child process from using its
+parent's connections and leases.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,9 @@ from .tasks import runtime_of
 
 
 class AsyncClientBase(OneInProcess):
-    """The part of an asyncio client that opens and closes its connections. Each event loop or trio run has its own."""
+    """The base class of the asyncio client, which opens and closes its connections. It keeps separate connections for
+    each asyncio or Trio event loop.
+    """
 
     def __init__(
         self,
@@ -67,7 +71,7 @@ class AsyncClientBase(OneInProcess):
 
     def _open(self, loop: Any) -> Session:
         if self._closed:
-            raise Misuse("this client was closed: make a new one by connect()")
+            raise Misuse("this client was closed: call connect() to create a new one")
         # Iterate over a copy, because threads with other event loops may add sessions at the same time.
         for other, session in list(self._live.items()):
             if runtime_of(session).is_over() and self._live.pop(other, None) is not None:

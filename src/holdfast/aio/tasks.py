@@ -1,6 +1,7 @@
-"""What only the asyncio API needs: runtimes of tasks, their locks, and blocks that a lost lease cancels.
+"""Helpers that only the asyncio API needs. They give access to the event loop, create in-process locks, and cancel an
+``async with`` block when its lease is lost.
 
-`sync.threads` has the same names for the blocking API.
+The module `sync.threads` defines helpers with the same names for the blocking API.
 """
 
 from __future__ import annotations
@@ -24,9 +25,11 @@ class BlockCanceller(Protocol):
     def fire(self) -> None: ...
 
     def disarm(self, error: BaseException | None) -> bool:
-        """Stop guarding a block of code, so that a later call of `fire` no longer cancels the task that runs it.
+        """Mark the end of a task's cancellable block of code. After this call, the method `fire`
+        no longer cancels the task.
 
-        ``error`` is the exception that ended the block, or None. Return True if it is a cancellation caused by `fire`.
+        ``error`` is the exception that ended the block, or None. Return True if it is a
+        cancellation that `fire` caused.
         """
         ...
 
@@ -56,7 +59,7 @@ def runtime_of(session: Session) -> TaskRuntime:
 
 
 def new_lock(session: Session) -> AbstractAsyncContextManager[Any]:
-    """Return a new `asyncio.Lock`, or a `trio.Lock` in a run of trio."""
+    """Return a new `asyncio.Lock`, or a `trio.Lock` when running under Trio."""
     return runtime_of(session).lock()
 
 

@@ -49,23 +49,27 @@ class Algorithm:
     note: str = ""
 
     def code_for(self, nodes: int) -> str:
-        """Return Python code that creates a placement with this algorithm, with options that suit ``nodes`` nodes."""
+        """Return example Python code that sets up this consistent-hashing algorithm. The options in the code suit a
+        cluster whose size is ``nodes``.
+        """
         return self.code.format(table_size=table_size(nodes), capacity=capacity(nodes))
 
     @property
     def to_agree_on(self) -> int:
-        """A score for how much configuration all clients must share in order to map a key to the
-        same node with this algorithm.
+        """How much configuration the clients must share, on a scale from 0 to 2. Clients that do not share it may
+        map a key to different nodes.
 
-        It is 0 if they need only the same node names, 1 if the nodes must also be in the same order, and 2 if the
-        option ``capacity`` must match as well.
+        0 means that they need only the same node names. 1 means that the nodes must also be in the same order. 2 means
+        that the option ``capacity`` must match as well.
         """
         return 2 if self.capacity else int(ALGORITHMS[self.algorithm].ordered)
 
     @property
     def abilities(self) -> int:
-        """How many of these three features the hashing algorithm supports (0 to 3): weighted nodes, removal of any
-        node, and assignment of keys by hash ranges.
+        """The number of optional features that this hashing algorithm has, from 0 to 3.
+
+        The features are: nodes can have weights; any node can be removed, not only the last one; and the keys that move
+        can be listed as ranges of hashes.
         """
         kind = ALGORITHMS[self.algorithm]
         return sum((kind.weighted, kind.removes_any, self.ranges))

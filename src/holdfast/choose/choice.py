@@ -1,8 +1,13 @@
-"""Rank candidates: rules exclude some of them, and criteria rank the others one after another, without weights.
+"""Ranks the candidates, such as lock backends, that the command `holdfast choose` could recommend.
 
-The first criterion keeps the candidates that are as good as the best one, within a tolerance. The next criterion
-decides among these, and so on. The candidates that a criterion did not keep come after the kept ones, and are ranked in
-the same way. So for each candidate but the first, one criterion explains its rank.
+First, rules exclude the candidates that do not meet the user's requirements. Then criteria, such as speed, rank the
+rest in order of importance. No weighted score is computed.
+
+The first criterion splits the candidates into two groups: those that are about as good as the best one, and the others.
+The next criterion breaks the tie within the first group, and so on. The second group comes behind the first, and is
+ranked by the same procedure.
+
+As a result, a single criterion explains why each candidate is behind the winner.
 """
 
 from __future__ import annotations
@@ -20,10 +25,11 @@ SAME = 1.5
 
 @dataclass(frozen=True)
 class Rule(Generic[C]):
-    """A requirement that an option, such as a lock service, must meet before the command
+    """A requirement that a candidate, such as a lock service, must meet before the command
     `holdfast choose` will recommend it.
 
-    ``broken`` is a function that returns why a given option fails the requirement, or None if the option meets it.
+    ``broken`` is a function that takes a candidate. It returns why the candidate fails the requirement, or None
+    if the candidate meets it.
     """
 
     title: str
@@ -46,8 +52,9 @@ class Criterion(Generic[C]):
     tolerance: float = 1.0
 
     def sort_key(self, candidate: C) -> float:
-        """Return the key that sorts a candidate (such as an engine to recommend) by this criterion. Lower is better,
-        and a candidate without a value comes last.
+        """Return a number for sorting ``candidate``, for example a lock backend, by this measure, for example latency.
+
+        Better candidates get lower numbers. A candidate that was not measured sorts last.
         """
         figure = self.figure(candidate)
         if figure is None:
@@ -55,10 +62,11 @@ class Criterion(Generic[C]):
         return -figure if self.more else figure
 
     def keeps(self, candidate: C, best: C) -> bool:
-        """Return whether ``candidate`` is as good as the best candidate, ``best``, on this
-        criterion, within its tolerance.
+        """Return whether ``candidate`` ties with ``best`` on this measure. For example, two lock backends tie on
+        latency if they are about equally fast.
 
-        When candidates are ranked, those that a criterion keeps come before those that it does not.
+        Two values tie if they differ by no more than the factor ``self.tolerance``. A candidate that is better
+        than ``best`` also gives True.
         """
         figure, best_figure = self.figure(candidate), self.figure(best)
         if figure is None or best_figure is None:
@@ -68,8 +76,8 @@ class Criterion(Generic[C]):
         return worse <= better or larger <= self.tolerance * smaller
 
     def format_figure(self, candidate: C) -> str:
-        """Format the value that ``candidate`` has for this criterion, such as a time. Return
-        "not measured" if it has none.
+        """Return the measured value of ``candidate`` as text, for example the latency of a lock backend. Return "not
+        measured" if there is no value.
         """
         figure = self.figure(candidate)
         return "not measured" if figure is None else self.shown(figure)
@@ -88,7 +96,9 @@ class RankedCandidate(Generic[C]):
 
 @dataclass(frozen=True)
 class RefusedCandidate(Generic[C]):
-    """A candidate for a recommendation that was ruled out by the user's requirements, with the reasons."""
+    """A lock backend or other candidate that `holdfast choose` will not recommend. ``reasons`` says which of the
+    user's requirements it fails.
+    """
 
     candidate: C
     reasons: tuple[str, ...]
@@ -123,9 +133,11 @@ class RankedChoice(Generic[C]):
 
 
 def choose(candidates: Sequence[C], rules: Sequence[Rule[C]], criteria: Sequence[Criterion[C]]) -> RankedChoice[C]:
-    """Exclude the options that break a rule, and rank the others. The first criterion is the most important one.
+    """Rank ``candidates``, such as lock backends, in order to recommend one. Those that break one of
+    the ``rules`` are excluded.
 
-    Options that are equal in all criteria keep their order.
+    ``criteria`` are the measures to rank by, most important first. Candidates that are equal in
+    all of them keep their order.
     """
     left: list[C] = []
     refused: list[RefusedCandidate[C]] = []

@@ -1,7 +1,9 @@
-"""The ways to set up an engine for locks among which `holdfast choose lock` chooses.
+"""Describes the server setups that `holdfast choose lock` can recommend, such as a single Redis
+server or three etcd members.
 
-What is said about faults agrees with `docs/project/guarantees.md`. ``tested_by`` is the name of the test that causes
-the fault. No test cuts the power; the outcome of a power failure follows from what was written to the disk.
+Each setup lists how it behaves under faults, in agreement with `docs/project/guarantees.md`. For each fault,
+the field ``tested_by`` names the test that injects it. Power failures are not tested: their outcome is deduced
+from what was written to disk.
 """
 
 from __future__ import annotations
@@ -78,8 +80,9 @@ class Deployment:
         return self.claim_lasts_s(self.shortest_ttl_s) if self.death_noticed_s is None else self.death_noticed_s
 
     def ttl_for(self, takeover_s: float) -> float:
-        """Return the longest recommended lease TTL that lets another client take over a dead holder's lock
-        within ``takeover_s`` seconds.
+        """Choose a lease TTL, in seconds, so that a dead holder's lock becomes free within ``takeover_s`` seconds.
+
+        Return the longest TTL that achieves this, within the limits ``self.shortest_ttl_s`` and `LONGEST_TTL_S`.
         """
         if not self.servers or self.needs_death_detection(takeover_s):
             return LONGEST_TTL_S
@@ -88,11 +91,11 @@ class Deployment:
         return max(next(fits, self.shortest_ttl_s), self.shortest_ttl_s)
 
     def needs_death_detection(self, takeover_s: float) -> bool:
-        """Return whether this lock service has to detect a lock holder's death in order to free its lock
-        within ``takeover_s`` seconds.
+        """Return whether to use this lock service's detection of dead lock holders, instead of waiting
+        for their leases to expire.
 
-        That is the case if even the shortest possible lease would take longer than that to expire. The result is always
-        False for a service that cannot detect dead holders.
+        The result is True if the service has this feature, and even its shortest lease takes more than
+        ``takeover_s`` seconds to expire.
         """
         return self.death_noticed_s is not None and takeover_s < self.claim_lasts_s(self.shortest_ttl_s)
 

@@ -1,4 +1,7 @@
-"""The measured figures of a lock on each deployment: those shipped with the package, or measured by ``--measure``."""
+"""Benchmark results that say how fast locks are on each server setup, such as a single Redis server.
+
+The results either come with holdfast, or are measured by ``holdfast choose lock --measure``.
+"""
 
 from __future__ import annotations
 
@@ -40,8 +43,8 @@ class LockFigures:
 class MeasuredLocks:
     """The measured speed of locks on each kind of lock service.
 
-    ``here`` has measurements of the user's own servers. They take precedence over ``figures``, which are shipped with
-    the package.
+    The attribute ``figures`` has the results that come with holdfast. The attribute ``here`` has results from the
+    user's own servers, which take precedence.
     """
 
     figures: Mapping[str, LockFigures]

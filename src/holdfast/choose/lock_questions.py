@@ -144,5 +144,7 @@ class LockAnswers:
 
     @property
     def contended(self) -> bool:
-        """Whether the user has answered that several programs will compete for the lock at the same time."""
+        """Whether several programs will compete for the lock at the same time, according to what the user told the
+        command `holdfast choose lock`.
+        """
         return self.contenders > 1

@@ -1,4 +1,8 @@
-"""The modes of taking a lock: from the queue each time, or sticky. Also the ways to wait that are not recommended."""
+"""Recommends how a process should acquire a lock that it uses repeatedly, for the command `holdfast choose lock`.
+
+The process can queue for the lock each time, or keep the lock between uses ("sticky"). The module also provides
+benchmark results for polling, to show why polling is not recommended.
+"""
 
 from __future__ import annotations
 
@@ -34,10 +38,10 @@ class LockingMode(Enum):
 
 
 class ModeOnDeployment(NamedTuple):
-    """The benchmark results for one locking mode on one lock service.
+    """The benchmark results for one way of reusing a lock, on one lock service.
 
-    A locking mode is a way of acquiring the same lock repeatedly, such as queueing each time or keeping the lock
-    between uses. Values that were not measured are None.
+    ``mode`` says whether a process queues for the lock each time, or keeps it between uses. Values that
+    were not measured are None.
     """
 
     mode: LockingMode
@@ -57,13 +61,14 @@ def may_be_sticky(answers: LockAnswers) -> bool:
 def choose_mode(
     answers: LockAnswers, pair_s: float | None, turns_per_s: float | None, figures: LockFigures | None
 ) -> RankedChoice[ModeOnDeployment]:
-    """Rank the ways to acquire a lock repeatedly, given the user's ``answers`` to `holdfast choose lock`.
+    """Recommend how a process should acquire a lock that it uses many times. Return all the ways to do so, best first.
 
-    A process can queue for the lock each time, keep it between uses until another process wants it ("sticky"), or keep
-    it a little longer still ("batched").
+    A process can queue for the lock each time ("queue"). It can keep the lock until another process wants it
+    ("sticky"), or a little longer still ("batched").
 
-    ``pair_s`` is the time to acquire and release a free lock, and ``turns_per_s`` is how often per second the lock can
-    change hands. Both include network latency. ``figures`` are the benchmark results, or None.
+    ``answers`` are the user's answers to `holdfast choose lock`. ``pair_s`` is the time to acquire and release a free
+    lock, and ``turns_per_s`` is how often per second the lock can change hands. Both include network latency.
+    ``figures`` are the benchmark results, or None.
     """
     hold_s = answers.hold_ms / 1e3
     if figures is None:
@@ -83,8 +88,10 @@ def choose_mode(
 
 
 def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
-    """Return the rules that exclude unsuitable locking modes, given the user's answers to the questions
-    of `holdfast choose lock`.
+    """Return the checks that decide which ways of acquiring a lock suit the user's ``answers``
+    to `holdfast choose lock`.
+
+    For example, if the user wants fairness, a process must not take the lock again while others wait.
     """
 
     def recipe(one: ModeOnDeployment) -> str | None:

@@ -1,4 +1,8 @@
-"""`holdfast choose lock`: the rules by which answers exclude deployments, and the criteria that rank the others."""
+"""Recommends a server setup for locks, such as Redis or etcd, for the command `holdfast choose lock`.
+
+Setups that fail the user's requirements are excluded. The remaining ones are ranked by speed, ease of setup
+and behaviour under faults.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +19,11 @@ from .locking_modes import LockingMode, ModeOnDeployment, choose_mode, may_be_st
 
 
 class LockCandidate(NamedTuple):
-    """A deployment that `holdfast choose lock` may recommend, with the speed that the user can expect from it.
+    """A server setup for locks that `holdfast choose lock` may recommend, with the speed that
+    the user can expect from it.
 
-    ``pair_s`` is the time to acquire and release a free lock, including the user's network latency. The speeds are
-    None if nothing was measured.
+    ``pair_s`` is the time to acquire and release a free lock, including the user's network latency. ``pair_s``,
+    ``quickest_s`` and ``turns_per_s`` are None if the setup was not measured.
     """
 
     deployment: Deployment
@@ -162,15 +167,17 @@ def criteria(answers: LockAnswers) -> list[Criterion[LockCandidate]]:
 
 
 def describe_setup(setup_steps: float) -> str:
-    """Describe what a user still has to set up before a lock service can be used: "nothing", "a
-    setting", or a number of servers.
+    """Describe what a user still has to set up before a lock service can be used.
+
+    The result is "nothing", "a setting", or a count such as "3 servers". "a setting" means reconfiguring a server
+    that the user already runs.
     """
     servers = int(setup_steps) - 1
     return ("nothing", "a setting")[int(setup_steps)] if servers < 1 else f"{servers} server{'s' * (servers > 1)}"
 
 
 def advise(answers: LockAnswers, measured: MeasuredLocks) -> LockAdvice:
-    """Recommend a lock server deployment, a locking mode (such as sticky) and a lease length.
+    """Recommend a server setup for locks, a lease length, and whether a process should keep its lock between uses.
 
     ``answers`` are the user's answers to the questions of `holdfast choose lock`, and ``measured``
     has the benchmark results.

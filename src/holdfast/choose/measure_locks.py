@@ -1,4 +1,6 @@
-"""Measure a lock on an engine, for `holdfast choose lock --measure` and for the figures that are shipped."""
+"""Benchmarks locks on a backend. `holdfast choose lock --measure` uses this code, and it also produced the benchmark
+results that come with holdfast.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +48,7 @@ def measure(
         round_trip_s = _median(client.ping, pairs)
         pair_s, kept_pair_s = _pair(client, pairs), _pair(client, pairs, sticky=True)
         has_session_ttl = client.capabilities.ttl_s is not None
-    say(f"{processes} processes at the same time")
+    say(f"{processes} processes that compete for one lock at the same time")
     with Team(processes) as team:
         make = functools.partial(HoldfastContender, url, namespace)
         with team.contenders(processes, functools.partial(make, "one by one", Queue())) as crew:
@@ -54,7 +56,7 @@ def measure(
         make_sticky = functools.partial(make, "batch", Queue(), sticky=True, batch_s=BATCH_S)
         with team.contenders(processes, make_sticky) as crew:
             batches = crew.contest(seconds, 0)
-    say("takeover from a killed holder")
+    say("the time until a waiting client gets a lock whose holder was killed")
     short = with_session_ttl(url) if has_session_ttl else url
     ttl_s = None if has_session_ttl else TTL_S
     taken = [

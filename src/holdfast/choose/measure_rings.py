@@ -45,8 +45,9 @@ PRESETS: Mapping[str, Callable[[Mapping[str, Node]], Placement]] = {
 
 
 def maker(key: str, nodes: Mapping[str, Node]) -> Callable[[], Placement]:
-    """Return a factory that builds a new `Placement` of ``nodes``, using the algorithm named ``key``
-    with its recommended options.
+    """Return a function that builds a key-to-node mapping (a `Placement`, such as a hash ring) for ``nodes``.
+
+    ``key`` is the name of the hashing algorithm, such as "maglev". The algorithm is used with its recommended options.
     """
     if key in PRESETS:
         return lambda: PRESETS[key](nodes)
@@ -65,12 +66,13 @@ def measure(
     places_as: str = "",
     say: Callable[[str], object] = lambda what: None,
 ) -> dict[str, RingFigures]:
-    """Benchmark consistent-hashing algorithms by distributing ``keys`` over ``nodes``, and return the speed, memory use
-    and balance of each algorithm.
+    """Benchmark consistent-hashing algorithms by distributing ``keys`` over ``nodes``. Return the speed, memory use and
+    balance of each algorithm.
 
-    If no keys are given, integers are used. To measure only the algorithms that are compatible with another
-    program, pass its name as ``places_as``, for example "twemproxy". Algorithms that do not support the
-    nodes' weights are skipped.
+    If no keys are given, integers are used. Algorithms that do not support the nodes' weights are skipped.
+
+    ``places_as`` can name a program such as "twemproxy". Then only the algorithms that assign keys to the same nodes as
+    that program are measured.
     """
     found: dict[str, RingFigures] = {}
     for one in CANDIDATES:
@@ -115,9 +117,11 @@ def _one_by_one(placement: Placement, keys: Sequence[Key]) -> None:
 
 
 def _excess(placement: Placement, keys: Sequence[Key], *, sampled: bool) -> float:
-    """Measure how unevenly a placement algorithm spreads ``keys`` over its nodes.
+    """Measure how unevenly a hashing algorithm spreads ``keys`` over its nodes. A result of 1 means as
+    evenly as can be expected.
 
-    Return the load of the busiest node, divided by the load that the busiest node has with an ideal algorithm.
+    The result is the load of the busiest node, divided by a baseline. The baseline is usually the busiest node's load
+    when the same number of keys is assigned at random.
     """
     if sampled and isinstance(placement, HashRing):
         return _busiest(balance(placement))

@@ -1,4 +1,8 @@
-"""The questions of `holdfast choose`. Flags, dialogs at the terminal and the documentation are all made from them."""
+"""Defines the type of the questions that the command `holdfast choose` asks its user.
+
+Each question is defined once. Its command-line option, its interactive prompt and its documentation are
+generated from that definition.
+"""
 
 from __future__ import annotations
 

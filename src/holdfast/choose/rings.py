@@ -1,4 +1,8 @@
-"""`holdfast choose ring`: the questions, the rules that exclude algorithms, and the criteria that rank the others."""
+"""Recommends a consistent-hashing algorithm, for the command `holdfast choose ring`.
+
+This module defines the questions that the command asks its user. The answers exclude some algorithms, and decide how
+the remaining ones are ranked.
+"""
 
 from __future__ import annotations
 
@@ -135,8 +139,8 @@ class RingAdvice:
 
 
 class RingMeasured(NamedTuple):
-    """Benchmark results of the consistent-hashing algorithms for one number of nodes, together with
-    the source of these results.
+    """Benchmark results of the consistent-hashing algorithms for one number of nodes. ``source`` says which command
+    measured them, and on which machine.
     """
 
     nodes: int

@@ -1,4 +1,6 @@
-"""The measured figures that are shipped with the package, with the command, machine and date of each measurement."""
+"""Loads the benchmark results for locks and hashing algorithms that come with holdfast. Each result records the
+command, machine and date of its measurement.
+"""
 
 from __future__ import annotations
 
@@ -41,8 +43,10 @@ class MeasuredTable(NamedTuple):
         return values[0] if values else None
 
     def numbers(self, row: str, column: str) -> list[float]:
-        """Return the numbers at ``row`` and ``column`` of this table of benchmark results. One position may hold
-        several, such as a median and its range, or none.
+        """Return the numbers in one cell of this table of benchmark results.
+
+        A cell can hold several numbers, such as a median and its range. The list is empty if the cell
+        is empty or does not exist.
         """
         found = self.rows.get(row)
         value = found[self.columns.index(column)] if found and column in self.columns else None

@@ -24,10 +24,10 @@ PATIENCE_S = 120.0
 
 
 def takeover_s(url: str, *, ttl_s: float | None = None, namespace: str = "", name: str = "taken over") -> float:
-    """Kill a lock's holder, and measure how soon a waiting client gets the lock.
+    """Kill a lock's holder, and return how many seconds pass until a waiting client gets the lock.
 
-    The result is in seconds. ``ttl_s`` is the length of the killed holder's lease. The default is the one in the URL,
-    or 15 s.
+    ``ttl_s`` is the length of the holder's lease. If it is None, the lease length in ``url``
+    is used, or else 15 seconds.
     """
     context = multiprocessing.get_context("spawn")
     connection, child_connection = context.Pipe()

@@ -1,4 +1,6 @@
-"""The command ``holdfast``, with one file for each verb. It needs the extra ``cli``, which installs click and rich."""
+"""The ``holdfast`` command-line tool, with one file for each subcommand. It needs click and rich, which
+``pip install holdfast[cli]`` installs.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +21,8 @@ def main() -> None:
 
 
 def _prepare_signals() -> None:
-    """Set up SIGCHLD and SIGTERM so that they work even if the parent process ignored SIGCHLD, or this
-    process is PID 1 in a container.
+    """Make sure that this process gets the exit codes of its children, and that SIGTERM ends it
+    even as PID 1 in a container.
     """
     if hasattr(signal, "SIGCHLD"):
         # This process may have inherited an ignored SIGCHLD from its parent. It would then never get the exit codes of

@@ -1,4 +1,6 @@
-"""The verb ``holdfast bench``, which measures the ways of waiting for a lock."""
+"""The subcommand ``holdfast bench``, which benchmarks strategies of waiting for a lock,
+such as queueing and polling.
+"""
 
 from __future__ import annotations
 
@@ -71,20 +73,26 @@ class NumberList(ParamType[list[int]]):
         try:
             numbers = sorted({int(number) for number in value.split(",")})
         except ValueError:
-            self.fail(f"{value!r} are not whole numbers with commas between them", param, ctx)
+            self.fail(f"{value!r} is not a comma-separated list of whole numbers, such as 1,4,16", param, ctx)
         if not 1 <= numbers[0] <= numbers[-1] <= MOST_WAITERS:
             self.fail(f"each number must be from 1 to {MOST_WAITERS}, not {value!r}", param, ctx)
         return numbers
 
 
 @command.command("waiting", help=WAITING, short_help="Measure the cost of each way of waiting for a lock.")
-@click.option("--engine", type=URL, help="Measure this engine.  [default: an embedded one in a temporary folder]")
+@click.option(
+    "--engine",
+    type=URL,
+    help="Benchmark the lock backend at this URL, such as redis://host.  [default: a temporary SQLite file]",
+)
 @list_option(
     "--waiters",
     type=NumberList(),
     default=",".join(map(str, WAITERS)),
     show_default=True,
-    help="Measure with these numbers of waiting processes.",
+    help=(
+        "How many processes wait for the lock. Give a comma-separated list to run the benchmark once for each number."
+    ),
 )
 @list_option(
     "--strategies",
@@ -99,7 +107,10 @@ class NumberList(ParamType[list[int]]):
     default="2s",
     show_default=True,
     metavar="TIME",
-    help="Spend TIME on each measurement, that is, on each waiting strategy with each number of processes.",
+    help=(
+        "How long each measurement lasts, such as 2s or 1m. There is one for every combination of --strategies "
+        "and --waiters."
+    ),
 )
 @click.option(
     "--rounds",
@@ -207,7 +218,7 @@ def results_table(rows: Sequence[WaitingRow]) -> Any:
 
     titles = [title for title, _ in COLUMNS]
     table = plain_table("\nN", "\nstrategy", *titles, numbers=("\nN", *titles))
-    table.padding = (0, 1, 0, 0)  # with two spaces between its eleven columns, it would be wider than 80 characters
+    table.padding = (0, 1, 0, 0)  # Put only one space between columns, so that all eleven fit into 80 characters.
     before = 0
     for row in rows:
         if before and before != row.waiters:

@@ -56,9 +56,11 @@ def show_answers(flags: dict[str, str]) -> None:
 def choice_as_dict(
     choice: RankedChoice[C], key: Callable[[C], str], about: Callable[[C], dict[str, Any]]
 ) -> dict[str, Any]:
-    """Return a recommendation and all its candidates, such as engines, as a dictionary for JSON.
+    """Convert the result of `holdfast choose` to a dictionary for JSON output. The result ranks
+    candidates, such as lock backends.
 
-    ``key`` is a function that returns the name of a candidate. ``about`` returns everything else to print about it.
+    ``key`` is a function that returns a candidate's name. ``about`` is a function that returns more JSON fields for a
+    candidate, such as its speed.
     """
 
     def refused(one: RefusedCandidate[C]) -> dict[str, Any]:

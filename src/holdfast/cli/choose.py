@@ -1,4 +1,4 @@
-"""The verb ``holdfast choose``, which recommends a lock or a placement of keys."""
+"""The subcommand ``holdfast choose``, which recommends a lock backend or a consistent-hashing algorithm."""
 
 from __future__ import annotations
 
@@ -88,11 +88,18 @@ def command() -> None: ...
     is_flag=True,
     help="Benchmark locks on your own engine now, instead of using the results that come with holdfast.",
 )
-@click.option("--engine", type=URL, help="Measure this engine, for example redis://host.  [default: the embedded one]")
+@click.option(
+    "--engine",
+    type=URL,
+    help=(
+        "With --measure, benchmark the lock backend at this URL, such as redis://host.  [default: a temporary SQLite "
+        "file]"
+    ),
+)
 @click.option("--json", "as_json", is_flag=True, help="Print the recommendation as JSON.")
 def lock(given: Mapping[str, Any], measure: bool, engine: SecretUrl | None, as_json: bool) -> None:
     if engine is not None and not measure:
-        raise Misuse("--engine only selects the server to benchmark, so it needs --measure; give both")
+        raise Misuse("--engine names the server that --measure benchmarks: add --measure, or leave out --engine")
     answers = LockAnswers(**all_answers(lock_questions.QUESTIONS, given))
     measured = shipped_lock_figures()
     if measure:
@@ -108,11 +115,11 @@ def lock(given: Mapping[str, Any], measure: bool, engine: SecretUrl | None, as_j
 def _measured_locks(
     engine: SecretUrl | None, measured: MeasuredLocks, answers: LockAnswers
 ) -> tuple[MeasuredLocks, LockAnswers]:
-    """Benchmark locks on ``engine`` (a lock backend) for the command `holdfast choose lock`.
+    """Benchmark locks on the backend at the URL ``engine``, for the command `holdfast choose lock`.
 
-    Return updated copies of ``measured`` and ``answers``. The copy of ``measured`` includes the new results.
-    ``answers`` are the user's replies to the command's questions, and their copy counts this engine among those
-    that the user already runs.
+    ``measured`` has the benchmark results so far, and ``answers`` the user's answers to the command's questions.
+    Return updated copies of both. The first copy includes the new results. The second notes that the user
+    already runs this backend.
     """
     from ..choose.measure_locks import measure
 
@@ -149,7 +156,10 @@ def deployments_of(url: str) -> tuple[str, ...]:
     "-n",
     type=FILE,
     metavar="N|FILE|a,b,c",
-    help="The nodes to place keys on: their number, a file that lists them, or their names separated by commas.",
+    help=(
+        "The nodes to place keys on. Give how many there are, a file that lists them, or their names separated "
+        "by commas."
+    ),
 )
 @as_options([one for one in rings.QUESTIONS if one.name != "nodes"])
 @click.option(
@@ -198,10 +208,10 @@ def nodes_of(text: str) -> Mapping[str, Node]:
 
 
 def answers_from(nodes: Mapping[str, Node]) -> dict[str, str]:
-    """Return the answers to the questions of `holdfast choose ring` that follow from the user's list of nodes.
+    """Work out from ``nodes`` whether the user needs weights and zones, so that `holdfast choose ring` need not ask.
 
-    "weights" is "yes" if the nodes have different weights, and "zones" is "yes" if any node has a zone.
-    Otherwise the key is left out.
+    Return a dictionary of answers. It contains ``"weights": "yes"`` if the nodes have different weights, and
+    ``"zones": "yes"`` if any node has a zone.
     """
     weights, zones = {node.weight for node in nodes.values()}, {node.zone for node in nodes.values()}
     return {**({"weights": "yes"} if len(weights) > 1 else {}), **({"zones": "yes"} if zones - {None} else {})}

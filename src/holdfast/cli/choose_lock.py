@@ -56,10 +56,11 @@ def show_notes(notes: Iterable[str]) -> None:
 
 
 def code(best: Deployment, mode: LockingMode, advice: LockAdvice) -> str:
-    """Return example Python code for the recommendation that `holdfast choose lock` shows to the user.
+    """Return example Python code that connects to a backend and creates a lock, as recommended
+    by `holdfast choose lock`.
 
-    The code connects to ``best``, the recommended server setup, and creates a lock. ``advice`` gives the kind of lock
-    and its lease length, and ``mode`` says whether the process keeps the lock between uses.
+    ``best`` is the recommended server setup. ``mode`` adds options to the lock, such as ``sticky=True``. ``advice``
+    supplies the kind of lock and its lease length.
     """
     url = best.url
     if best.servers and best.needs_death_detection(advice.answers.takeover_s):
@@ -95,10 +96,11 @@ def side_by_side(advice: LockAdvice) -> Any:
 
 
 def free_after(one: Deployment, ttl_s: float, takeover_s: float) -> str:
-    """Return a text such as ``≤ 15 s`` that says how soon the lock service ``one`` frees a lock
-    after its holder has died.
+    """Return how soon a lock becomes free after its holder has died, as a text such as ``≤ 15 s``.
 
-    ``ttl_s`` is the length of the lease, and ``takeover_s`` the longest delay that the user accepts.
+    The argument ``one`` describes the lock service. Usually the lock becomes free when its lease of ``ttl_s`` seconds
+    expires. Some services can detect the death sooner. That time is shown for SQLite, and for servers whose leases
+    cannot meet the user's limit of ``takeover_s`` seconds.
     """
     if one.death_noticed_s is not None and (not one.servers or one.needs_death_detection(takeover_s)):
         return f"≤ {one.death_noticed_s:g} s"
@@ -106,9 +108,10 @@ def free_after(one: Deployment, ttl_s: float, takeover_s: float) -> str:
 
 
 def show_modes(mode: RankedChoice[ModeOnDeployment]) -> None:
-    """Print the part of the advice of `holdfast choose lock` that says how to acquire the lock.
+    """Print the section "How to take the lock" of the output of `holdfast choose lock`.
 
-    It lists the locking modes, best first, and then shows how much slower polling is than waiting in a queue.
+    The section ranks the ways to take a lock, such as queueing each time or keeping the lock between uses. It then
+    shows how much slower polling is than waiting in a queue.
     """
     show_text("\nHow to take the lock:")
     for index, placed in enumerate(mode.ranked):

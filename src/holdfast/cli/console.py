@@ -1,4 +1,4 @@
-"""The verb ``holdfast console``, which shows the status of an engine live in the browser."""
+"""The subcommand ``holdfast console``, which serves a web page with the live status of locks and elections."""
 
 from __future__ import annotations
 
@@ -45,7 +45,10 @@ TLS in front of it, or forward the port by ssh.
 @click.option(
     "--changes",
     is_flag=True,
-    help="Allow users who have the console's access token to evict holders of locks, and to drain nodes.",
+    help=(
+        "Let users make changes from the page: evict a lock's holder, or move all data off a server of a "
+        "key-value store. They need the console's access token for this."
+    ),
 )
 @click.option("--probe", is_flag=True, help="Acquire a free lock each second, and show how long that takes.")
 @click.option("--browser/--no-browser", default=True, help="Open the page in a browser, if this machine has a desktop.")

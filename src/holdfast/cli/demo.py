@@ -1,4 +1,6 @@
-"""The verb ``holdfast demo``, which runs a job with faults and prints a report."""
+"""The subcommand ``holdfast demo``. It runs a batch job, kills one worker and pauses another, and reports whether
+the results are still right.
+"""
 
 from __future__ import annotations
 
@@ -39,13 +41,20 @@ Exit code: 1 if a check fails.
 @click.option(
     "--spoil",
     is_flag=True,
-    help="Deliberately corrupt one result of the demo job with a wrong digest, to show that the final checks find it.",
+    help=(
+        "Deliberately record a wrong hash for one of the files that the demo hashes. This shows that the demo "
+        "notices wrong results."
+    ),
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the report as JSON on stdout.")
-@click.option("--engine", type=URL, help="Use this engine.  [default: an embedded one in a temporary folder]")
+@click.option(
+    "--engine",
+    type=URL,
+    help="Run the demo on the lock backend at this URL, such as redis://host.  [default: a temporary SQLite file]",
+)
 def command(engine: SecretUrl | None, spoil: bool, as_json: bool) -> None:
     if engine is None:
-        say("an embedded engine in a temporary folder (machine)")
+        say("using an SQLite file in a temporary folder for the locks; they work only on this machine")
     else:
         name_engine(engine, connect(engine).capabilities.scope)
     report = demo.run(engine, print_nothing if as_json else print_event, spoil)
@@ -69,7 +78,7 @@ def command(engine: SecretUrl | None, spoil: bool, as_json: bool) -> None:
 
 def print_event(seconds: float, recorded: int, what: str) -> None:
     """Print an event of the demo, with its time and the number of finished files."""
-    click.echo(f"{seconds:5.1f} s  {recorded:6,} recorded  {what}")
+    click.echo(f"{seconds:5.1f} s  {recorded:6,} files finished  event: {what}")
     sys.stdout.flush()
 
 
@@ -107,7 +116,7 @@ def print_report(report: demo.DemoReport) -> None:
 def killed_recorded(report: demo.DemoReport) -> int:
     """Return how many files were finished by the worker that the demo killed.
 
-    That worker could not report its count, so the result is the number of all recorded files minus the
+    That worker could not report its count. So take the total number of finished files, and subtract the
     counts of the other workers.
     """
     others: list[dict[str, Any]] = [one for number, one in report.workers.items() if number != demo.KILLED]

@@ -1,4 +1,4 @@
-"""The verb ``holdfast doctor``, which checks whether an engine is set up safely for locks."""
+"""The subcommand ``holdfast doctor``, which checks whether a backend such as Redis is configured safely for locks."""
 
 from __future__ import annotations
 
@@ -43,14 +43,17 @@ changes nothing. docs/doctor.md explains all findings.
     default="",
     envvar="HOLDFAST_NAMESPACE",
     metavar="NAME",
-    help="Run the checks for this namespace. Give the one that your programs use.",
+    help="The namespace of locks to run the checks in. Use the same namespace as your programs.",
 )
 @click.option(
     "--ttl",
     "ttl_s",
     type=DurationType(most=365 * 86400, above_zero=True),
     metavar="TIME",
-    help="Check whether TIME, the lease length (TTL) that your programs use, is long enough.",
+    help=(
+        "The lease length (TTL) that your programs use. The doctor checks that it is long enough for the delays "
+        "that it measures."
+    ),
 )
 @click.option(
     "--for",
@@ -59,7 +62,7 @@ changes nothing. docs/doctor.md explains all findings.
     default=as_duration(WATCH_S),
     show_default=True,
     metavar="TIME",
-    help="Spend TIME measuring how long this machine pauses its processes.",
+    help="Spend TIME watching for scheduling stalls: moments in which this machine does not let a process run.",
 )
 @click.option(
     "--timeout",
@@ -85,7 +88,14 @@ changes nothing. docs/doctor.md explains all findings.
     metavar="CHECK,…",
     help="Downgrade the findings of these checks to notes, which do not affect the exit code.",
 )
-@click.option("--strict", is_flag=True, help="Also exit with code 78 if something is risky or could not be read.")
+@click.option(
+    "--strict",
+    is_flag=True,
+    help=(
+        "Exit with code 78 if any finding is unsafe, risky or unknown. By default, only unsafe findings cause this "
+        "exit code."
+    ),
+)
 @click.option(
     "--all", "everything", is_flag=True, help="Also show the checks that passed, and the configuration of each server."
 )
@@ -119,8 +129,10 @@ def command(
 
 
 def judge_stores(engine: Engine, names: Sequence[str]) -> list[Finding]:
-    """Check the servers of the key-value stores called ``names``, and return the findings, good and bad. Each store's
-    list of servers is read from ``engine``. Nothing is modified.
+    """Check the servers of the key-value stores called ``names``, and return the results of
+    all checks, passed or failed.
+
+    ``engine`` is the backend that keeps each store's list of servers. Nothing is modified.
     """
     if not names:
         return []

@@ -98,8 +98,8 @@ def trips(facts: EngineFacts) -> list[float]:
 
 
 def pairs(facts: EngineFacts) -> list[float]:
-    """Return the timings, in seconds, that ``holdfast doctor`` took to estimate the cost of one acquire-and-release
-    pair. The timings of all servers are combined in one list.
+    """Return samples of how long it takes to acquire and release a lock, in seconds, as estimated by
+    ``holdfast doctor``. The samples of all servers are combined in one list.
     """
     return [took_s for node in facts.nodes for took_s in node.pairs_s]
 
@@ -141,7 +141,9 @@ def of_machine(report: DoctorReport) -> dict[str, Any]:
 
 
 def of_node(node: NodeFacts) -> dict[str, Any]:
-    """Return the settings, clock and round trips of one server, for the JSON report."""
+    """Return what ``holdfast doctor`` found out about one server, for the JSON report. This includes its settings, its
+    clock offset and its response times.
+    """
     return {
         "where": node.where,
         "trouble": node.trouble or None,
@@ -154,7 +156,9 @@ def of_node(node: NodeFacts) -> dict[str, Any]:
 
 
 def spread(samples: Sequence[float]) -> dict[str, Any] | None:
-    """Return the number, median and 99th percentile of samples, or None without samples."""
+    """Summarize durations in seconds as a dictionary with their count, median and 99th percentile. Return
+    None if ``samples`` is empty.
+    """
     if not samples:
         return None
     return {

@@ -1,4 +1,6 @@
-"""The verb ``holdfast each``, which runs a command for each line of input, shared among machines."""
+"""The subcommand ``holdfast each``, which runs a command for each line of input. Several
+machines can share the work.
+"""
 
 from __future__ import annotations
 
@@ -94,7 +96,9 @@ class EachVerb(Verb):
         job, cmd = ctx.params.get("job"), ctx.params.get("cmd")
         if cmd and "{}" in cmd[0] and job not in before_cmd:
             raise click.UsageError(
-                f"the name of the job is missing; put it before the --, as in: holdfast each JOB -- {job} {cmd[0]}", ctx
+                "the name of the job is missing; put it before the --, for example: holdfast each my-job -- "
+                f"{job} {cmd[0]}",
+                ctx,
             )
         return rest
 
@@ -177,8 +181,9 @@ def only_looks(options: Options) -> bool:
     type=DURATION,
     metavar="TIME",
     help=(
-        "If there are no items to run, wait up to TIME for another process to add some to the job.  [default: "
-        "forever if stdin is a terminal, 1m if stdin is /dev/null, 0 if the input is a pipe or a file]"
+        "If the job has no items yet, wait up to TIME for another process to add some.  [default: 0 if this "
+        "process reads items from a pipe or file; otherwise forever at a terminal, and 1m with stdin from "
+        "/dev/null]"
     ),
 )
 @click.option("--dry-run", is_flag=True, help="Print the commands that are left to run, and run none of them.")
@@ -201,7 +206,10 @@ def only_looks(options: Options) -> bool:
 @click.option(
     "--results",
     is_flag=True,
-    help="Print a line of JSON for each finished item. If CMD is given, run the job first, with --collect.",
+    help=(
+        "Print a line of JSON for each finished item. If CMD is given, first run the job and record the output "
+        "of CMD; this implies --collect."
+    ),
 )
 @click.option(
     "--dead", is_flag=True, help="Print a line of JSON for each item that has failed for good (the dead-letter list)."
@@ -242,8 +250,8 @@ def command(
         raise Misuse("--keep-order holds output back, and --ungroup prints it at once: give one of them, not both")
     if keep_order and batch > 1 and not (collect or results):
         raise Misuse(
-            "--keep-order cannot order the output of batches, since their items are not neighbours in the input: "
-            "leave --batch out, or add --results"
+            "--keep-order cannot order the output of batches, because a batch mixes items from all over the "
+            "input: leave --batch out, or add --results, which records the output item by item"
         )
     # Log errors only, because an outage of the server would otherwise log a warning for each of
     # the job's many partitions.
@@ -300,7 +308,10 @@ def warn_of_parallel(cmd: tuple[str, ...]) -> None:
         hint = (
             "give the items on stdin" if ":" in found[0] else """let a shell cut names: sh -c 'f={}; echo "${f%.*}"'"""
         )
-        say(f"CMD gets {found[0]} as it is written, unlike with GNU parallel; {hint}")
+        say(
+            f"{found[0]} is GNU parallel syntax, which holdfast does not support and passes to your command "
+            f"unchanged; {hint}"
+        )
 
 
 def choose_printer(
@@ -332,11 +343,13 @@ def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:
 
 
 def read_input(source: IO[bytes] | None, null: bool) -> tuple[JobInput, float]:
-    """Start reading a job's items from the file ``source``, or from stdin if it is None.
+    """Start reading a batch job's items from the file ``source``, or from stdin if it is None. With ``null``, items
+    are separated by NUL bytes.
 
-    Return the items, and how many seconds to wait for another process to supply items if this one has none. With
-    ``null``, items are separated by NUL bytes. If stdin is a terminal, closed or /dev/null, this process supplies no
-    items, and only helps to run those of other processes.
+    If stdin is a terminal, closed or /dev/null, there is nothing to read. This process then only helps with items that
+    other processes add to the job.
+
+    Return the items and a timeout. The timeout says how many seconds to wait for other processes to add items.
     """
     if source is not None:
         return start_reading(source, say, null=null), 0.0

@@ -1,4 +1,6 @@
-"""What ``holdfast each`` prints: the progress bar, the summary, records and planned commands."""
+"""Prints the output of ``holdfast each``: a progress bar, the job's summary, the stored result of each item, and the
+commands of a ``--dry-run``.
+"""
 
 from __future__ import annotations
 
@@ -77,14 +79,23 @@ def print_summary(summary: JobSummary) -> None:
     for failure in summary.failures:
         click.echo(f"  failed: {printable(shown(failure))}", err=True)
     if summary.failed > len(summary.failures):
-        click.echo(f"  … and {summary.failed - len(summary.failures)} more; --dead prints them all", err=True)
+        click.echo(
+            f"  … and {summary.failed - len(summary.failures)} more failed items; run with --dead to print them all",
+            err=True,
+        )
     if summary.dead and summary.failed:
-        click.echo("  --retry-dead runs the items on the dead-letter list again", err=True)
+        click.echo("  to try the failed items again, run with --retry-dead", err=True)
     if summary.dead > summary.failed:
         unlisted = count(summary.dead - summary.failed, "item that failed before is", "items that failed before are")
-        click.echo(f"  {unlisted} not in the input any more, and not counted as failed", err=True)
+        click.echo(
+            f"  {unlisted} not in the input any more, and not counted as failed in this run of the job", err=True
+        )
     if summary.cut:
-        click.echo(f"  {count(summary.cut, 'output was', 'outputs were')} cut at 4 KiB; --results says which", err=True)
+        click.echo(
+            f"  {count(summary.cut, 'output was', 'outputs were')} cut at 4 KiB; run with --results to see for "
+            "which items",
+            err=True,
+        )
 
 
 def shown(failure: dict[str, Any]) -> str:
@@ -119,8 +130,8 @@ def print_in_order(records: Iterator[dict[str, Any]], items: JobInput) -> None:
         items.wait_until_complete(math.inf)
         if not items:
             raise Misuse(
-                "--keep-order needs the job's input once more, to know the order of the items: pass it with "
-                "--input FILE"
+                "--keep-order needs the job's input in order to print the results in the same order: pass it "
+                "with --input FILE"
             )
         print_records(records, items)
 
@@ -131,7 +142,7 @@ def print_commands(commands: Iterator[list[bytes]]) -> None:
     for arguments in commands:
         click.echo(os.fsencode(shlex.join(map(os.fsdecode, arguments))))
         printed += 1
-    say(f"{count(printed, 'command')}, of which none was run (--dry-run)")
+    say(f"{count(printed, 'command')} printed, but none was run because of --dry-run")
 
 
 def job_exit_code(summary: JobSummary) -> int:

@@ -1,4 +1,8 @@
-"""The engine that a verb uses: its options, and the messages that name it."""
+"""Connects the subcommands of ``holdfast`` to their lock backend (engine).
+
+This module defines the shared options ``--engine``, ``--namespace`` and ``--ttl``. It also tells the
+user which backend is in use.
+"""
 
 from __future__ import annotations
 
@@ -33,13 +37,17 @@ Options = Mapping[str, Any]
 def engine_options(
     command: Callable[..., Any], *, only_looks: Callable[[Options], bool] = lambda options: False
 ) -> Callable[..., Any]:
-    """Add the options ``--engine`` and ``--namespace`` to a click command.
+    """Add the options ``--engine`` and ``--namespace`` to a click command, and connect to that
+    backend when the command runs.
 
-    The command receives a connected client as its argument ``client``, which is closed when the command returns. The
-    engine's URL is printed first, unless the command has a ``--quiet`` option and it is given. A missing SQLite file is
-    created, unless ``only_looks(options)`` returns True to say that the command only reads.
+    The command receives the connected client as its argument ``client``. The client is closed when the command returns.
+    The backend's URL is printed first, except with ``--quiet``.
 
-    A command that gets the nodes of a store in its argument ``map`` needs no engine, and its ``client`` is None.
+    ``only_looks`` is a function that takes the parsed options, and returns whether the command only reads. If so, a
+    missing SQLite file is not created.
+
+    Some commands let the user list the servers of a key-value store directly, and receive that list as ``map``. They
+    then need no backend, and ``client`` is None.
     """
 
     @click.option("--engine", type=URL, help=ENGINE_HELP)
@@ -53,8 +61,8 @@ def engine_options(
         from ..sync import Client
 
         url = target_or_default(engine)
-        # The argument "machine" requires locks that work at least across all processes of this machine. This rejects
-        # in-memory engines, whose locks work only within one process.
+        # "machine" is the minimum scope: the locks must work between all processes of this machine. This rules out
+        # in-memory backends, whose locks work only within one process.
         found: Any = resolve(url, namespace, "machine")
         if not options.get("quiet"):
             name_engine(url, found.capabilities.scope)
@@ -69,14 +77,14 @@ def engine_options(
 def looking_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options ``--engine`` and ``--namespace`` to a read-only click command.
 
-    This is like `engine_options`, but a missing SQLite file is not created. The command does not count as read-only if
-    it gets ``--probe``, which acquires a lock.
+    Unlike `engine_options`, this does not create a missing SQLite file. The file is still created if the user passes
+    ``--probe``, because that option acquires a lock.
     """
     return engine_options(command, only_looks=lambda options: not options.get("probe"))
 
 
 def ttl_option(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the option ``--ttl``, the length of the command's lease, to a command."""
+    """Add the option ``--ttl``, which sets the length of a lease, to a click command."""
     return click.option("--ttl", type=DURATION, metavar="TIME", help=TTL_HELP)(command)
 
 

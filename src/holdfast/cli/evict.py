@@ -1,4 +1,4 @@
-"""The verb ``holdfast evict``, which takes locks away from processes that hang."""
+"""The subcommand ``holdfast evict``, which takes locks away from processes that hang."""
 
 from __future__ import annotations
 
@@ -38,20 +38,30 @@ KINDS = ("lock", "shared", "rwlock", "semaphore", "election", "group", "partitio
     "--kind",
     default="lock",
     show_default=True,
-    help=f"The kind of object that NAME refers to: {', '.join(KINDS)}, …",
+    help=(
+        "The kind of object that NAME refers to, as `holdfast status` shows it. The usual kinds are: "
+        f"{', '.join(KINDS)}."
+    ),
 )
 @click.option(
     "--token", type=int, help="Evict only the holder or waiter with this token, which `holdfast status` shows."
 )
 @click.option(
-    "--all", "include_waiting", is_flag=True, help="Also evict all processes that wait for NAME. They queue again."
+    "--all",
+    "include_waiting",
+    is_flag=True,
+    help=(
+        "Evict the processes that wait for NAME as well as those that hold it. Waiting processes that are still "
+        "running will queue again."
+    ),
 )
 @looking_options
 def command(client: Client, name: str, kind: str, token: int | None, include_waiting: bool) -> None:
     chosen = find_claims(client, kind, name, token=token, include_waiting=include_waiting)
     if kind == "lock" and client.capabilities.weighted and not (token and chosen):
-        # With `holdfast run --shared` or `-n`, processes hold a second lock, shared:NAME. Evict those processes if
-        # there are any, because the holder of the exclusive lock is then only waiting for them.
+        # `holdfast run` uses two locks: lock:NAME for exclusive runs, and shared:NAME for runs with --shared or -n. An
+        # exclusive run takes lock:NAME, and then waits until shared:NAME is free. So if shared:NAME has holders, they
+        # are the ones that block everybody, and the ones to evict.
         sharing = find_claims(client, "shared", name, token=token, include_waiting=include_waiting)
         chosen = sharing + chosen if include_waiting else sharing or chosen
     if not chosen:

@@ -1,4 +1,4 @@
-"""Times and payloads as texts for people."""
+"""Formats durations, timestamps and users' binary data as short, readable text for command-line output."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ def exact(seconds: float) -> str:
 
 
 def clock(at: float, *, date: bool = False, millis: bool = False) -> str:
-    """Return a time, given in seconds since 1970, as local time of day. ``date`` adds the date."""
+    """Format the Unix time ``at`` as a local time of day, such as ``14:05:09``.
+
+    With ``date=True``, the date is put in front. With ``millis=True``, milliseconds are appended.
+    """
     text = time.strftime("%Y-%m-%d %H:%M:%S" if date else "%H:%M:%S", time.localtime(at))
     return f"{text}.{int(at % 1 * 1000):03}" if millis else text
 

@@ -1,4 +1,4 @@
-"""The verb ``holdfast handover``, which lets another machine lead."""
+"""The subcommand ``holdfast handover``, which asks the leader of an election to resign in favour of another machine."""
 
 from __future__ import annotations
 
@@ -30,7 +30,13 @@ request is withdrawn then, but a leader that is stopping its command still hands
 
 @click.command("handover", cls=Verb, help=HELP)
 @click.argument("name")
-@click.option("--to", metavar="HOST", help="Let this machine lead next: its host name, or host:pid as status shows it.")
+@click.option(
+    "--to",
+    metavar="HOST",
+    help=(
+        "The machine that should become the next leader. Give its host name, or host:pid as `holdfast status` shows it."
+    ),
+)
 @click.option(
     "--for",
     "stay_out",
@@ -50,6 +56,9 @@ request is withdrawn then, but a leader that is stopping its command still hands
 @looking_options
 def command(client: Client, name: str, to: str | None, stay_out: float, timeout: float) -> None:
     if lacks_file(client.session.engine):
-        raise Unavailable(f"nobody leads {name} on this engine: give --engine the URL that the leader uses")
+        raise Unavailable(
+            f"nobody leads the election {name}, because the SQLite file for its locks does not exist: give "
+            "--engine the URL that the leader uses"
+        )
     leader = client.election(name).hand_over(to, stay_out_s=stay_out, timeout_s=timeout)
     click.echo(f"{printable(leader.owner)} leads {printable(name)} (token {leader.token})")

@@ -1,4 +1,6 @@
-"""What the verbs ``place`` and ``plan`` share: keys from stdin, and the options of a placement."""
+"""Code that the subcommands ``holdfast place`` and ``holdfast plan`` share. It reads keys from stdin, and defines the
+options that select a consistent-hashing algorithm.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +47,10 @@ def placement_options(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option(
             "--algorithm",
             metavar="NAME",
-            help="Place keys by this algorithm: ring, rendezvous, jump, maglev, choose, …  [default: ring]",
+            help=(
+                "The consistent-hashing algorithm that assigns keys to nodes, for example 'ring', 'rendezvous', "
+                "'jump', 'maglev' or 'choose'.  [default: ring]"
+            ),
         ),
     ):
         command = option(command)

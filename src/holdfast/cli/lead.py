@@ -51,8 +51,8 @@ with --once the one of CMD.
     default="stop",
     show_default=True,
     help=(
-        "What to do if the leader's lease cannot be renewed: stop CMD at once, or keep it running until the "
-        "lease has only the --grace time left."
+        "What to do if the leader's lease cannot be renewed. 'stop' stops CMD at once. 'keep' lets CMD run "
+        "on, and stops it one --grace period before the lease expires."
     ),
 )
 @click.option(
@@ -62,7 +62,10 @@ with --once the one of CMD.
     "--watchdog",
     type=DURATION,
     metavar="TIME",
-    help="Once CMD has reported READY=1, restart it if it goes longer than TIME without reporting WATCHDOG=1.",
+    help=(
+        "Restart CMD if it sends no WATCHDOG=1 heartbeat for TIME, as with systemd's sd_notify. The check starts "
+        "once CMD has sent READY=1."
+    ),
 )
 @click.option(
     "--restarts",
@@ -89,14 +92,20 @@ with --once the one of CMD.
     default="30s",
     show_default=True,
     metavar="TIME",
-    help="Once CMD has needed more than --restarts restarts, stay out of the leader election for TIME.",
+    help=(
+        "If CMD fails more often than --restarts allows, this machine gives up the leadership. It then stays out "
+        "of the election for TIME."
+    ),
 )
 @click.option(
     "--hold-off",
     type=DURATION,
     default="0s",
     metavar="TIME",
-    help="If the last leader died, wait for TIME before starting CMD here.",
+    help=(
+        "If the previous leader died without resigning, its CMD may still be running. In that case, wait for "
+        "TIME before starting CMD here."
+    ),
 )
 @click.option(
     "--state",

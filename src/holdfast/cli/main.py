@@ -1,4 +1,6 @@
-"""The command ``holdfast`` itself: finds the verb, and reports each error in one line and with an exit code."""
+"""The entry point of the ``holdfast`` command. It runs the requested subcommand, and turns errors into
+one-line messages and exit codes.
+"""
 
 from __future__ import annotations
 
@@ -120,7 +122,7 @@ def run() -> None:
         sys.exit(finished.exit_code)
     except click.ClickException as wrong:
         usage = wrong.ctx.command_path if isinstance(wrong, click.UsageError) and wrong.ctx else "holdfast"
-        say(f"{wrong.format_message()} ({usage} --help shows how)")
+        say(f"{wrong.format_message()} (for usage, see {usage} --help)")
         sys.exit(wrong.exit_code)
     except HoldfastError as trouble:
         say(str(trouble))
@@ -129,7 +131,7 @@ def run() -> None:
         sys.exit(130)
     except OSError as trouble:  # for example a full disk
         discard_output()
-        say(f"{trouble.filename or 'input or output'}: {trouble.strerror or trouble}")
+        say(f"error with {trouble.filename or 'input or output'}: {trouble.strerror or trouble}")
         sys.exit(1)
 
 

@@ -1,4 +1,6 @@
-"""The engine and the machine on which the verbs ``bench`` and ``choose`` measure locks."""
+"""Helpers for the lock benchmarks of ``holdfast bench`` and ``holdfast choose``. They prepare the backend to be
+measured, and describe the machine that runs the benchmark.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +36,7 @@ def engine_to_measure(url: str | None) -> Generator[tuple[str, str]]:
         if url is None:
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="holdfast-"))
             url = f"sqlite://{Path(folder).as_posix()}/bench.db"
-            say("an embedded engine in a temporary folder (machine)")
+            say("using an SQLite file in a temporary folder for the locks; they work only on this machine")
         with connect(url, scope="machine") as client:
             if not url.startswith("sqlite:"):
                 name_engine(url, client.capabilities.scope)

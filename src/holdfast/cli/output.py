@@ -1,4 +1,6 @@
-"""What all verbs print in the same way: messages, tables and texts; and their exit codes."""
+"""Functions with which the subcommands of ``holdfast`` print messages, tables and wrapped text. This module also
+maps errors to exit codes.
+"""
 
 from __future__ import annotations
 
@@ -62,10 +64,9 @@ def show_table(table: Any) -> None:
 
 
 def show_text(text: str, *, hanging: int = 2) -> None:
-    """Print text to stdout.
+    """Print ``text`` to stdout. On a terminal, wrap long lines between words.
 
-    On a terminal, long lines are wrapped between words, and continuation lines are indented by
-    ``hanging`` extra columns.
+    The keyword argument ``hanging`` says by how many extra spaces the continuation of a wrapped line is indented.
     """
     import shutil  # Import these modules only when needed, so that subcommands that do not use them start faster.
     import textwrap

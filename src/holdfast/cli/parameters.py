@@ -1,4 +1,6 @@
-"""Options that several verbs share, and the types of options and arguments."""
+"""Command-line options that several subcommands of ``holdfast`` share, and click types for values
+such as durations and lists.
+"""
 
 from __future__ import annotations
 
@@ -66,7 +68,7 @@ class NameList(ParamType[list[str]]):
             return [name for name in names if name]
         for name in names:
             if name.lower() not in self.known:
-                self.fail(f"{name!r} is none of {', '.join(self.known.values())}", param, ctx)
+                self.fail(f"{name!r} is not a valid choice; choose from: {', '.join(self.known.values())}", param, ctx)
         return list(dict.fromkeys(self.known[name.lower()] for name in names))
 
 
@@ -76,9 +78,11 @@ NAMES = NameList()
 def list_option(
     *names: str, type: ParamType[Any] = NAMES, default: str | None = None, **settings: Any
 ) -> Callable[[F], F]:
-    """Return a `click.option` that takes a comma-separated list. If the option is repeated, its lists are joined.
+    """Return a `click.option` that takes a comma-separated list. Repeating the option extends the list:
+    ``-x a -x b`` means ``-x a,b``.
 
-    ``type`` converts the joined text. If the option is not given and has no ``default``, its value is None.
+    ``type`` is the click type that parses the whole comma-separated string. If the option is not given and has no
+    ``default``, its value is None.
     """
 
     def convert(ctx: click.Context, param: click.Parameter, texts: tuple[str, ...]) -> Any:
@@ -111,9 +115,14 @@ class DurationType(ParamType[float]):
         except ValueError:
             seconds = _with_units(str(value))
         if not seconds >= 0:  # also true for nan
-            self.fail(f"{value!r} is not a duration; write it as in 90, 500ms, 90s, 1.5m, 2h or 1d", param, ctx)
+            self.fail(
+                f"{value!r} is not a duration; give a number of seconds, or a number with a unit, such as 500ms, "
+                "90s, 1.5m, 2h or 1d",
+                param,
+                ctx,
+            )
         if seconds == 0 and self.above_zero:
-            self.fail("the duration must be more than 0", param, ctx)
+            self.fail("this option needs a duration of more than 0 seconds", param, ctx)
         if seconds < self.least:
             self.fail(f"{value} is too short; the shortest duration is {as_duration(self.least)}", param, ctx)
         if seconds > self.most:
@@ -137,7 +146,7 @@ def grace_option(command: F) -> F:
 
 
 def _with_units(text: str) -> float:
-    """Return the seconds of a text such as ``1h30m``, or nan if it is not a duration."""
+    """Convert a duration such as ``1h30m`` to seconds. Return nan if ``text`` is not a valid duration."""
     number = r"(\d+\.?\d*|\.\d+)"
     units = "|".join(UNITS)
     if not re.fullmatch(f"({number}({units}))+", text.strip(), re.ASCII):

@@ -1,4 +1,6 @@
-"""Pictures of results, which verbs save as SVG files."""
+"""The option ``--svg``, with which subcommands such as ``holdfast place`` save a diagram of how
+keys are spread over nodes.
+"""
 
 from __future__ import annotations
 

@@ -62,7 +62,10 @@ With --json, each line of the output is {"key": …, "nodes": […]}, and the su
     multiple=True,
     type=FILE,
     metavar="FILE|a,b,c",
-    help="Place the keys on these nodes. Repeatable.",
+    help=(
+        "The nodes to place the keys from stdin on: a comma-separated list of names, or a file that lists them. "
+        "This option can be given more than once."
+    ),
 )
 @placement_options
 @click.option(
@@ -74,7 +77,9 @@ With --json, each line of the output is {"key": …, "nodes": […]}, and the su
     metavar="N",
     help="Place each key on N nodes.",
 )
-@list_option("--exclude", "-x", metavar="a,b", help="Place no keys on these nodes, because they are down.")
+@list_option(
+    "--exclude", "-x", metavar="a,b", help="Treat these nodes as down, and place their keys on the other nodes."
+)
 @click.option(
     "--summary", "-s", is_flag=True, help="Show how many keys each node has, instead of the node of each key."
 )
@@ -120,12 +125,15 @@ def command(
         summary = True
     if not summary and not svg:
         if not keys:
-            say("there are no keys on stdin, so none are placed; --summary shows the share of each node")
+            say(
+                "there are no keys on stdin to assign to nodes; use --summary to see which share of all possible "
+                "keys each node gets"
+            )
         return
     if down and not keys:
         raise Misuse(
-            "--exclude needs keys on stdin, since it shows where those keys are placed while the excluded nodes "
-            "are down"
+            "--exclude needs keys on stdin: pipe in one key per line, to see which node gets each key while "
+            "the excluded nodes are down"
         )
     shares = counted(placement, counts, replicas, down) if keys else balance(placement, replicas)
     if summary:
@@ -141,9 +149,10 @@ Columns = list[list[str]]
 
 
 def nodes_finder(placement: Placement, replicas: int, down: frozenset[str]) -> Callable[[list[bytes]], Columns]:
-    """Return a function that finds ``replicas`` nodes for each of many keys.
+    """Return a function that takes a list of keys, and looks up the nodes that store each of them.
 
-    Nodes that are ``down`` are left out.
+    ``replicas`` is the number of nodes for each key. Nodes in ``down`` are skipped. The function returns one list for
+    each replica: the first nodes of all keys, then their second nodes, and so on.
     """
     if replicas == 1 and not down:
         return lambda keys: [placement.locate(keys)]
@@ -218,7 +227,8 @@ def print_summary_json(placement: Placement, shares: Balance, keys: int, counts:
 def print_summary(placement: Placement, shares: Balance, keys: int, counts: Counter[str]) -> None:
     """Print a table that shows which fraction of the keys each node (server) gets.
 
-    ``keys`` is the number of keys that were read from stdin, and ``counts`` has how many of them belong to each node.
+    ``placement`` assigns keys to nodes, for example with a hash ring. ``shares`` has each node's actual and fair
+    fraction. ``keys`` is the total number of keys read from stdin, and ``counts`` is their number per node.
     """
     nodes, loads = placement.nodes, shares.loads
     ranked = sorted(loads, key=lambda name: -loads[name].excess) if len(loads) > SHOWN else list(loads)

@@ -1,4 +1,6 @@
-"""The verb ``holdfast plan``, which shows what moves when the nodes change."""
+"""The subcommand ``holdfast plan``, which shows which keys consistent hashing moves when
+servers are added or removed.
+"""
 
 from __future__ import annotations
 
@@ -74,7 +76,12 @@ Plan.from_dict(…).apply(…).
     metavar="N",
     help="Plan for N copies of each key.",
 )
-@click.option("--summary", "-s", is_flag=True, help="Show how much moves between which nodes, instead of each key.")
+@click.option(
+    "--summary",
+    "-s",
+    is_flag=True,
+    help="Show which share of the keys moves between each pair of nodes, instead of listing every key that moves.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print the whole plan for moving the keys as JSON.")
 @svg_option
 def command(
@@ -96,7 +103,10 @@ def command(
     if keys is None:
         if has_input() and not summary:
             if not as_json and not svg:
-                say("there are no keys on stdin, so none move; --summary shows how much moves in all")
+                say(
+                    "there are no keys on stdin to plan moves for; use --summary to see which share of all "
+                    "possible keys would move to another node"
+                )
                 return
             say("there are no keys on stdin, so the plan is for all possible keys")
         plan = old.plan(new, replicas=replicas)
@@ -163,7 +173,11 @@ def keys_of(step: Step) -> Iterator[bytes]:
 def print_moves(
     old: Placement, new: Placement, chunks: Iterable[tuple[int, list[tuple[bytes, Move]]]], replicas: int
 ) -> None:
-    """Print a line for each key, or each copy of a key, that moves to another node."""
+    """Print a line for each key that moves to another node when the key-to-node mapping changes from ``old`` to
+    ``new``. With several ``replicas``, print a line for each replica that moves.
+
+    ``chunks`` yields one pair for each batch of input: the number of keys in the batch, and the moves among them.
+    """
     check_separators([*old.nodes, *new.nodes])
     out = sys.stdout.buffer
     keys = moved = 0

@@ -34,7 +34,10 @@ Exit codes: 0 if the answer is yes; 1 if it is no.
     type=click.Choice(["ready", "leading", "alive"]),
     default="ready",
     show_default=True,
-    help="Check whether `holdfast lead` is ready, is leading, or is alive.",
+    help=(
+        "The state of `holdfast lead` to check for. 'leading': it is the leader, and its command is ready. "
+        "'ready': it is leading or on standby. 'alive': it is running, in any state."
+    ),
 )
 def command(file: str, wanted: Wanted) -> None:
     is_well, status = probe(file, wanted)

@@ -1,4 +1,6 @@
-"""Flags and dialogs that are made from the questions of `holdfast choose`."""
+"""Collects the user's answers to the questions of `holdfast choose`, from command-line options or by
+prompting at the terminal.
+"""
 
 from __future__ import annotations
 
@@ -29,9 +31,10 @@ class AnswerType(ParamType[Any]):
 
 
 def as_options(questions: Sequence[Question]) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Return a decorator that adds a command line option for each question to a command.
+    """Return a decorator that lets users answer the ``questions`` of `holdfast choose` on the command line.
 
-    The command gets the answers that the user gave as a dictionary, in its argument ``given``.
+    The decorator gives a click command one option per question. The command receives the answers as a dictionary,
+    in its argument ``given``.
     """
 
     def decorate(command: Callable[..., Any]) -> Callable[..., Any]:

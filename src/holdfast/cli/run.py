@@ -1,4 +1,4 @@
-"""The verb ``holdfast run``, which runs a command while it holds a lock."""
+"""The subcommand ``holdfast run``, which acquires a lock, runs the user's command, and then releases the lock."""
 
 from __future__ import annotations
 
@@ -97,10 +97,16 @@ class RunVerb(Verb):
     "--exclusive",
     is_flag=True,
     help=(
-        "Hold the lock exclusively: no other process can hold it at the same time, even with --shared or -n.  [default]"
+        "Hold the lock exclusively. No other process can hold it at the same time, not even one that asks "
+        "for shared access.  [default]"
     ),
 )
-@click.option("-q", "--quiet", is_flag=True, help="Print only errors, and nothing if another process has the lock.")
+@click.option(
+    "-q",
+    "--quiet",
+    is_flag=True,
+    help="Print only errors. Failing to get the lock because another process holds it is not printed either.",
+)
 @click.option(
     "-E",
     "--busy-exit",
@@ -108,7 +114,7 @@ class RunVerb(Verb):
     default=NOT_ACQUIRED,
     show_default=True,
     metavar="N",
-    help="Exit with N if the lock is not acquired within --timeout.",
+    help="The exit code to use if the lock is not acquired within --timeout.",
 )
 @engine_options
 def command(

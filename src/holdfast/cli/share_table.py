@@ -1,4 +1,6 @@
-"""Tables of shares with bars: the shares of nodes, and what moves between nodes."""
+"""Prints tables with bar charts in the terminal. They show which fraction of the keys each node has, or which fraction
+moves from one node to another.
+"""
 
 from __future__ import annotations
 
@@ -26,9 +28,10 @@ GAP = 2
 
 def show_shares(headers: Sequence[str], rows: Sequence[Sequence[str]], bars: Sequence[float], *, names: int) -> None:
     """Print a table with a horizontal bar at the end of each row. ``bars`` gives the length of each bar, from 0 to 1.
+    On a narrow terminal, the bars are shorter.
 
-    ``names`` is the number of leading columns that contain text; the other columns contain numbers. On a narrow
-    terminal, the bars are shorter.
+    The table starts with columns of names, followed by columns of numbers. The keyword argument ``names`` says how many
+    columns of names there are.
     """
     from rich.cells import cell_len
 
@@ -57,7 +60,7 @@ def show_moves(plan: Plan) -> None:
         bars.append(0)
     if shares:
         show_shares(["from", "to", "share"], rows, bars, names=2)
-        click.echo(f"{count(len(plan.steps), 'step')}; --json lists them")
+        click.echo(f"the plan for moving the data has {count(len(plan.steps), 'step')}; --json lists them")
 
 
 def _bar(part: float, width: int) -> str:

@@ -1,4 +1,6 @@
-"""The verb ``holdfast status``, which shows who leads, owns, holds and waits, and the last failovers."""
+"""The subcommand ``holdfast status``. It shows the holders and waiters of locks, the leaders of elections, the owners
+of partitions, and recent failovers.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +49,10 @@ PAGE = 1000
 @click.option(
     "--failovers",
     is_flag=True,
-    help="Show only the latest changes of election leaders and partition owners, with every step of each change.",
+    help=(
+        "Show only the latest failovers (new election leaders and partition owners), each with a timeline of "
+        "what happened."
+    ),
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the status as one JSON document.")
 @looking_options
@@ -72,11 +77,13 @@ def command(client: Client, prefix: str, everything: bool, failovers: bool, as_j
 def in_pages(
     session: Session, prefix: str, order: Callable[[Listed], Any] | None = None
 ) -> tuple[Overview, Iterator[Sequence[Snapshot]]]:
-    """Read the status of all locks, elections and groups whose names start with ``prefix``,
-    one page of locks at a time.
+    """Read the status of everything whose name starts with ``prefix``: locks, leader elections and groups of processes.
+    Locks are read one page at a time.
 
-    Return an overview that includes the first page of locks, and an iterator that reads the remaining pages. ``order``
-    is the sort key for the locks. By default, those with the most waiters come first.
+    Return two things. The first is an overview with all of the status, except that it has only the first page of locks.
+    The second is an iterator that reads the remaining pages.
+
+    ``order`` is the sort key for the locks. By default, those with the most waiters come first.
     """
     found = drive(find(session, prefix))
     locks = found.locks if order is None else sorted(found.locks, key=order)

@@ -1,4 +1,5 @@
-"""The status of an engine as tables for people, with sentences about waiting claims and moving partitions.
+"""Formats the status of locks, elections and partitions as tables for the terminal. Extra lines say who is waiting for
+a lock, and which partitions are changing owner.
 
 Long tables are cut, and say how many rows are left out. Locks with the most waiters come first.
 """
@@ -59,9 +60,10 @@ class StatusTables:
         self.rows = rows
 
     def sections(self, view: Overview) -> Iterator[RenderableType]:
-        """Yield one table each for elections, groups, partitions, locks and failovers, with a title.
+        """Yield the sections that show the status snapshot ``view`` in a terminal: elections, groups,
+        partitions, locks and failovers.
 
-        Leave out empty ones.
+        Each section is a title followed by a table. Empty sections are left out.
         """
         last = view.failovers[:FAILOVERS]
         for title, is_present, part in (
@@ -102,8 +104,10 @@ class StatusTables:
         yield from _more(rest, "member")
 
     def partitions(self, sets: Sequence[PartitionsStatus]) -> Iterator[RenderableType]:
-        """Yield a table for each set of partitions, showing how many partitions each process owns
-        and how many it should own.
+        """Yield a table for each workload in ``sets``. A workload is split into partitions,
+        which several processes share.
+
+        The table shows how many partitions each process owns, and how many it should own.
         """
         for one in sets:
             yield Text(printable(one.name) + ": " + state_of(one))
@@ -164,8 +168,8 @@ class StatusTables:
         return (*cells, span(claim.remaining_s), str(claim.token)) if self.wide else cells
 
     def failovers(self, failovers: Sequence[Failover]) -> Iterator[RenderableType]:
-        """Yield a table of recent failovers: when an election or partition got a new leader or
-        owner, and how long that took.
+        """Yield a table of recent failovers, with the time and duration of each. A failover is a change of an
+        election's leader, or of a partition's owner.
         """
         table = self._table("when", "where", "what", "took", wide=("why", "by"))
         for one in failovers:
@@ -211,7 +215,9 @@ def _more(rest: int, what: str) -> Iterator[RenderableType]:
 
 
 def lease(member: MemberStatus) -> str:
-    """Return the remaining time of a member's lease as text, marked ``suspect`` if a renewal is overdue."""
+    """Return how long a process's lease in a group or election has left, as text such as ``12 s left``. Add ``suspect``
+    if its renewal is overdue.
+    """
     return f"{span(member.claim.remaining_s)} left{'' if member.health == ALIVE else ': ' + member.health}"
 
 
@@ -227,8 +233,9 @@ def health(member: MemberStatus) -> str:
 
 
 def state(portion: MemberPartitions) -> str:
-    """Return the text that the status table shows for a process that shares partitions, such
-    as ``alive`` or ``leaving``.
+    """Return the health of a worker process as text for the status table, such as ``alive`` or ``leaving``.
+
+    ``portion`` describes the worker, and the partitions of a shared workload that it owns.
     """
     if portion.member is not None:
         return health(portion.member)
@@ -238,7 +245,10 @@ def state(portion: MemberPartitions) -> str:
 
 
 def state_of(one: PartitionsStatus) -> str:
-    """Return a line of text that says how many partitions are owned, are moving between owners, or have no owner."""
+    """Summarize who owns the partitions of a shared workload, in a line such as ``62 of 64 owned, 2 without an owner``.
+
+    The argument ``one`` is the status of that workload.
+    """
     owned = sum(1 for place in one.places if place.owner)
     parts = [f"all of {one.count:,} owned" if owned == one.count else f"{owned:,} of {one.count:,} owned"]
     if handed := len(one.handed_over):
@@ -249,10 +259,11 @@ def state_of(one: PartitionsStatus) -> str:
 
 
 def _unsettled(one: PartitionsStatus) -> Iterator[str]:
-    """Yield status lines about the partitions in ``one`` that a process has declined, that are changing
-    owner, or that have no owner.
+    """Yield status lines about those partitions of a shared workload that have no stable owner, such as
+    ``2 partitions without an owner``.
 
-    An example is ``2 partitions without an owner``.
+    The argument ``one`` is the status of that workload. The lines also cover partitions that are changing owner, and
+    those that a worker has refused to take ("declined").
     """
     for partition, names in one.declined.items():
         yield f"partition {partition} was declined by {printable(', '.join(names))}"
@@ -288,10 +299,10 @@ def _load(load: float | None) -> str:
 
 
 def waits(lock: Snapshot) -> str:
-    """Return a line of status text that says how many clients wait for ``lock``, and who holds it.
+    """Return a line of status text about the clients that wait for ``lock``, and about its holder.
 
-    For example: ``3 wait for lock:invoice, the first for 12 s; held by a:12, which came 40 s ago``. Here ``a:12`` is
-    the holder's name, and it asked for the lock 40 seconds ago.
+    The line says how many clients wait, and how long the first one has waited. It then names the holder, and says how
+    long ago the holder asked for the lock.
     """
     waiting, holding = lock.waiting, lock.admitted
     first_s = max(claim.age_s for claim in waiting)

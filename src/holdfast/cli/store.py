@@ -66,15 +66,18 @@ for _verb in store_data.VERBS:
     default=PARTITIONS,
     show_default=True,
     metavar="N",
-    help="Divide the data into N parts, which are moved one by one. N cannot be changed later.",
+    help=(
+        "Divide the data into N parts. When nodes are added or removed, data moves between nodes one part at a "
+        "time. N cannot be changed later."
+    ),
 )
 @click.option(
     "--adopt",
     is_flag=True,
     help=(
-        "Take over the nodes of an existing store, and keep their data. Use this if the store's list of nodes "
-        "was lost, or should be kept in this engine from now on. Give the same node names, weights, zones and "
-        "numeric options as before."
+        "Register a store that already exists on these nodes, and keep its data. Use this if the store's "
+        "list of nodes was lost, or to move that list to the backend given by --engine. Node names, weights, "
+        "zones, --replicas, --write, --read and --partitions must be the same as before."
     ),
 )
 @engine_options
@@ -83,7 +86,10 @@ def create(client: Client, name: str, nodes: Nodes, adopt: bool, **options: int)
     data of another store with the same name.
     """
     StoreAdmin.create(client, name, unique_nodes(nodes), adopt=adopt, **options)
-    say(f"{'took over' if adopt else 'created'} the store {name} on {len(nodes)} nodes")
+    say(
+        f"{'took over' if adopt else 'created'} the store {name} on {len(nodes)} nodes; its list of nodes is now "
+        "kept in this backend"
+    )
 
 
 @command.command("plan", short_help="Show what a change of nodes would move.")
@@ -115,18 +121,22 @@ def plan(client: Client, name: str, wanted: dict[str, Any] | None, as_json: bool
 )
 @engine_options
 def apply(client: Client, name: str, wanted: dict[str, Any] | None, effort: float) -> None:
-    """Change the nodes (servers) of a store while it is in use. If no change is specified,
-    resume one that was interrupted.
+    """Add, remove, drain or reweight the nodes (servers) of a store while it is in use, and move its data accordingly.
+
+    Without --add, --remove, --drain or --weight, resume a change that was interrupted.
     """
     admin = StoreAdmin(client, name)
     planned = admin.plan(**wanted) if wanted else None
     if planned is None and not admin.map.moving:
-        say(f"no change of the store {name} is under way: say what to change, for example --add URL")
+        say(
+            f"the store {name} has no interrupted change to resume; to start a new change, give an option such as "
+            "--add URL"
+        )
         return
     if planned is not None:
         say(str(planned))
     map = admin.apply(planned, effort=effort, told=_ProgressPrinter())
-    say(f"done: the store {name} has {len(map.nodes)} nodes now, in epoch {map.epoch}")
+    say(f"done: the store {name} has {len(map.nodes)} nodes now; its list of nodes is at version {map.epoch}")
 
 
 @command.command("status", short_help="Show the nodes of a store and their states.")
@@ -153,21 +163,26 @@ def status(client: Client | None, name: str, map: StoreMap | None, as_json: bool
 @click.option(
     "--accept-loss",
     is_flag=True,
-    help="Put nodes that have lost their data back into service, even if the other copies of that data are lost too.",
+    help=(
+        "Put nodes that have lost their data back into service, even if no other node has a copy to restore it "
+        "from. That data is then gone for good."
+    ),
 )
 @engine_options
 def repair(client: Client | None, name: str, map: StoreMap | None, accept_loss: bool) -> None:
-    """Compare all copies of the data, and update those that are out of date.
+    """Compare all copies of a store's data, and update those that are out of date.
 
-    Clients that stay connected do this every few minutes. If all your programs end sooner than that, run this command
-    twice an hour. The exit code is 1 if a node could not be compared.
+    Long-running clients do this by themselves every few minutes. If you have only short-lived clients, run this command
+    twice an hour. Otherwise deleted values may come back.
+
+    The exit code is 1 if a node could not be compared.
     """
     admin = StoreAdmin(client, name, map=map)
     differed = admin.repair(accept_lost=accept_loss)
     say(f"repaired {differed} partitions whose copies differed" if differed else "all copies were equal")
     left = [f"{node.name} ({node.state})" for node in admin.status().nodes if node.state != "serving"]
     if left:
-        say(f"not compared: {', '.join(left)}")
+        say(f"these nodes are not in service, so their data was not compared with the other copies: {', '.join(left)}")
         sys.exit(1)
 
 
@@ -177,9 +192,11 @@ def repair(client: Client | None, name: str, map: StoreMap | None, accept_loss: 
 @click.option("--timeout", type=DURATION, metavar="TIME", help="Give up after TIME.  [default: no limit]")
 @engine_options
 def wait(client: Client | None, name: str, map: StoreMap | None, timeout: float | None) -> None:
-    """Wait until any single node of the store may be stopped: all nodes answer, and have all their data.
+    """Wait until it is safe to stop one node of the store, no matter which. That is the case when all nodes
+    answer and have all their data.
 
-    Run this after the restart of each node, before you restart the next one. The exit code is 1 after --timeout.
+    In a rolling restart, run this command before you restart the next node. If --timeout expires
+    first, the exit code is 1.
     """
 
     def tell(unready: Mapping[str, str]) -> None:
@@ -187,7 +204,7 @@ def wait(client: Client | None, name: str, map: StoreMap | None, timeout: float 
             say(f"waiting for {node}: {why}")
 
     if not StoreAdmin(client, name, map=map).wait(timeout, told=tell):
-        say(f"the store {name} is not ready: do not stop another node yet")
+        say(f"the store {name} is not ready to do without a node: do not stop any of its nodes yet")
         sys.exit(1)
     say(f"the store {name} is ready: any single node may be stopped")
 
@@ -200,11 +217,12 @@ def wait(client: Client | None, name: str, map: StoreMap | None, timeout: float 
 def set_url(client: Client | None, name: str, map: StoreMap | None, urls: tuple[tuple[str, str], ...]) -> None:
     """Change the URLs of a store's nodes after their servers got a new address, DNS name or password.
 
-    NODE is a name that `holdfast store status` shows. The nodes keep their data, and running programs switch to the new
-    URLs. To keep passwords out of the process list, write file:PATH in place of a URL.
+    Give each change as NODE=URL, where NODE is a name that `holdfast store status` shows. The nodes keep their
+    data, and running programs switch to the new URLs. To keep passwords out of the process list, write
+    file:PATH in place of a URL.
 
-    If your code lists the nodes itself, pass the current list with --node. The command then checks the new servers, and
-    prints the updated list for you to put into your code.
+    If the node URLs are hard-coded in your program, also pass all the old URLs with --node. The command then checks the
+    new servers, and prints the updated list for you to put into your program.
     """
     if len(dict(urls)) < len(urls):
         raise Misuse(
@@ -212,15 +230,18 @@ def set_url(client: Client | None, name: str, map: StoreMap | None, urls: tuple[
             "with its new URL"
         )
     changed = StoreAdmin(client, name, map=map).set_urls(dict(urls))
-    say(f"changed the URLs of {', '.join(dict(urls))}; before you stop another server, run {changed.command('wait')}")
+    say(
+        f"changed the URLs of {', '.join(dict(urls))}; before you stop any server, wait until all nodes have "
+        f"their data by running {changed.command('wait')}"
+    )
     if map is not None:
-        say("in your code, give the store its nodes with these names:")
+        say("replace the store's list of nodes in your code with these names and URLs:")
         for node, server in changed.nodes.items():
             click.echo(printable(f"{node!r}: {server.url!r},"))
 
 
 class _ProgressPrinter:
-    """Prints how far a change of a store's nodes has come, about once a second."""
+    """A callback that prints progress about once a second while a key-value store moves data between its servers."""
 
     def __init__(self) -> None:
         self._printed_at = 0.0

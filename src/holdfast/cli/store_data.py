@@ -42,11 +42,11 @@ PROGRESS_S = 1.0
 
 
 def _with_store(command: Callable[..., Any], *, creates: bool = False) -> Callable[..., Any]:
-    """Decorate a CLI command so that it receives an open key-value store as its argument ``store``. Also add the
+    """Decorate a click command so that it receives an open key-value store as its argument ``store``. Also add the
     options that say where the store's nodes are.
 
-    If the user lists the nodes explicitly and the store does not exist on them yet, it is created
-    only if ``creates`` is true.
+    The user may list nodes on which the store does not exist yet. By default, that is an error. If this decorator gets
+    ``creates=True``, the store is created on them.
     """
 
     @functools.wraps(command)
@@ -64,8 +64,8 @@ def _check_exists(map: StoreMap) -> None:
     nodes = StoreAdmin(None, map.name, map=map).status(passive=True).nodes
     if all(node.state == UNMARKED for node in nodes):
         raise Misuse(
-            f"these nodes have no store {map.name!r}: check the store's name. If all nodes were restarted, "
-            f"check their state with {map.command('status')}"
+            f"no store {map.name!r} was found on these nodes: check the store's name. If all nodes were "
+            f"restarted, they may have lost their data; check their state with {map.command('status')}"
         )
 
 
@@ -109,7 +109,7 @@ def keys(store: ShardedStore, prefix: str, as_json: bool) -> None:
 @click.argument("prefix", default="")
 @_with_store
 def count(store: ShardedStore, prefix: str) -> None:
-    """Count the keys of a store that begin with PREFIX."""
+    """Count the keys that begin with PREFIX in a store."""
     click.echo(store.count(prefix))
 
 
@@ -118,9 +118,9 @@ def count(store: ShardedStore, prefix: str) -> None:
 @click.argument("prefix", default="")
 @_with_store
 def export(store: ShardedStore, prefix: str) -> None:
-    """Write all keys that begin with PREFIX to stdout, with their values and lifetimes, as lines of JSON.
+    """Write all keys that begin with PREFIX to stdout as lines of JSON, with their values and TTLs.
 
-    The store may be in use meanwhile. `holdfast store import` reads the lines again.
+    The store can stay in use during the export. To load the output into a store, use `holdfast store import`.
     """
     for line in dump.to_lines(store.export(prefix)):
         click.echo(line)
@@ -141,13 +141,16 @@ def export(store: ShardedStore, prefix: str) -> None:
 )
 @functools.partial(_with_store, creates=True)
 def import_(store: ShardedStore, source: str, replace: bool, dry_run: bool, prefix: str, delete: bool) -> None:
-    """Import keys, with their values and lifetimes, into a store. SOURCE is a file from `holdfast store export`, - for
-    stdin, or the URL of a Redis server, given as redis://host, file:PATH or env:NAME.
+    """Import keys, with their values and TTLs, into a store.
+
+    SOURCE is a file written by `holdfast store export`, - for stdin, or a Redis URL such as redis://host. To read that
+    URL from a file or an environment variable, write file:PATH or env:NAME.
 
     Values that programs have already written to the store are kept. An interrupted import can be run again.
 
-    A Redis server may stay in use: its strings are copied, and then compared with the copies. Keys of other types are
-    listed but not copied. The exit code is 1 if there are such keys, or if values were still changing at the end.
+    A Redis server can stay in use during the import. Its keys of type string are copied, and then compared with the
+    copies. Keys of other types are listed but not copied. The exit code is 1 if there are such keys, or if values were
+    still changing at the end.
     """
     if "://" in source or source.startswith(("file:", "env:")):
         url = read_url(source)
@@ -196,25 +199,37 @@ def _import_redis(
         if monotonic() - printed_at > PROGRESS_S:
             printed_at = monotonic()
             what = "read" if progress.round == 1 else "checked"
-            say(f"{progress.keys:,} of {progress.of:,} keys {what}")
+            say(f"import from Redis: {what} {progress.keys:,} of {progress.of:,} keys")
 
     with closing(RedisSource(url, prefix.encode())) as source:
         report = import_redis(store, source, replace=replace, delete=delete, dry_run=dry_run, told=tell)
         unread = source.unread()
     say(_as_text(report.first, dry_run))
     for kind, (count, names) in report.left_out.items():
-        say(f"left out: {count:,} {kind}: {', '.join(map(shown, names))}{', …' if count > len(names) else ''}")
+        say(
+            f"left out of the import: {count:,} keys that are not copied to a store ({kind}): "
+            f"{', '.join(map(shown, names))}{', …' if count > len(names) else ''}"
+        )
     for place in unread:
         say(f"not read: {place}")
     if delete:
         deleted = "would be deleted" if dry_run else "deleted"
-        say(f"{report.deleted:,} copies {deleted}, since the server does not have their keys any more")
+        say(
+            f"keys from an earlier import that the source Redis server does not have any more: {report.deleted:,} "
+            f"{deleted} from the store"
+        )
     if dry_run:
         return report.left_out.keys() <= {OWN}
     if report.last.written:
-        say(f"{report.last.written:,} values had changed at the last check: import again when programs write less")
+        say(
+            f"{report.last.written:,} values were still changing on the source Redis server at the end of the "
+            "import: import again when that server gets fewer writes"
+        )
     else:
-        say(f"checked: all {'' if report.complete else 'other '}keys that were read are in the store")
+        say(
+            f"checked: all {'' if report.complete else 'other '}keys that were read from the source Redis server "
+            "are in the store"
+        )
     return report.complete
 
 

@@ -1,4 +1,6 @@
-"""The options of ``holdfast store`` that name the nodes of a store, and say how they change."""
+"""Command-line options of ``holdfast store`` for listing the nodes (servers) of a key-value store, and for adding,
+removing, draining or reweighting nodes.
+"""
 
 from __future__ import annotations
 
@@ -31,11 +33,16 @@ class NodeType(ParamType[tuple[str, Server]]):
         if not settings.keys() <= {"weight", "zone"}:
             # An unknown setting may really be the rest of a password that contains a comma, so the error
             # message must not quote it.
-            self.fail("after its URL, a node can have ,weight=W and ,zone=Z; in a password write , as %2C", param, ctx)
+            self.fail(
+                "a node's URL can be followed only by a weight and a zone, as in "
+                "'redis://host,weight=2,zone=eu'; if its password contains a comma, write the comma as %2C",
+                param,
+                ctx,
+            )
         try:
             weight = float(settings.get("weight", 1))
         except ValueError:
-            self.fail("the weight of a node is a number", param, ctx)
+            self.fail("the 'weight' after a node's URL must be a number, as in 'redis://host,weight=2'", param, ctx)
         try:
             return _node(url, weight, settings.get("zone"))
         except Misuse as wrong:
@@ -80,7 +87,7 @@ class NodeUrlType(ParamType[tuple[str, str]]):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, str]:
         node, equals, url = str(value).partition("=")
         if not equals or "://" in node:
-            self.fail("write it as NODE=URL, with a name that `holdfast store status` shows", param, ctx)
+            self.fail("expected NODE=URL, where NODE is a node's name as `holdfast store status` shows it", param, ctx)
         try:
             found = read_url(url)
             address(found)
@@ -99,7 +106,7 @@ class WeightType(ParamType[tuple[str, float]]):
         try:
             return node, float(weight if equals else "")
         except ValueError:
-            self.fail(f"write it as NODE=WEIGHT, not {value!r}", param, ctx)
+            self.fail(f"expected NODE=WEIGHT, where WEIGHT is a number, not {value!r}", param, ctx)
 
 
 NODE = NodeType()
@@ -135,7 +142,14 @@ def changes(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option(
             "--drain", multiple=True, metavar="NODE", help="Move all data away from a node, but keep it in the list."
         ),
-        click.option("--remove", multiple=True, metavar="NODE", help="Remove a node, also if it is dead. Repeatable."),
+        click.option(
+            "--remove",
+            multiple=True,
+            metavar="NODE",
+            help=(
+                "Remove a node (a server) from the store, even if it is dead. This option can be given more than once."
+            ),
+        ),
         click.option(
             "--add",
             type=NODE,

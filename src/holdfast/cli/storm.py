@@ -1,4 +1,6 @@
-"""The verb ``holdfast storm``, which tests an engine and its clients under faults."""
+"""The subcommand ``holdfast storm``, which runs fault-injection tests against a lock backend, such
+as Redis, and its clients.
+"""
 
 from __future__ import annotations
 
@@ -131,7 +133,9 @@ def _listed(known: dict[str, str]) -> str:
     default="2s",
     show_default=True,
     metavar="TIME",
-    help="Use leases of this length. If the engine does not allow it, its shortest lease length is used.",
+    help=(
+        "The length (TTL) of the leases in the test. A length below the backend's minimum is raised to that minimum."
+    ),
 )
 @click.option(
     "--out",
@@ -162,8 +166,8 @@ def command(
     if rivals is not None:
         if engines or workloads:
             raise Misuse(
-                "--rival chooses the engine and the workload itself, so it cannot be combined with --engine or "
-                "--workload"
+                "--rival cannot be combined with --engine or --workload: it tests another library's lock, "
+                "and uses a fixed backend and workload for that"
             )
         check_new([folder / place for place in {RIVALS[name].engine for name in rivals}])
         with delayed_interrupts() as check:
@@ -191,30 +195,36 @@ def command(
 
 
 def check_new(places: Sequence[Path]) -> None:
-    """Raise `Misuse` if one of the folders for results exists already, or cannot be created."""
+    """Check that ``places``, the output folders of a fault-injection test, can be newly created. Raise `Misuse` if one
+    already exists, or cannot be created.
+    """
     for place in places:
         if place.exists() or places.count(place) > 1:
             raise Misuse(f"{place} exists already: name another folder with --out")
         parent = next(one for one in place.absolute().parents if one.exists())
         if not parent.is_dir() or not os.access(parent, os.W_OK):
-            raise Misuse(f"nothing can be written to {parent}: name another folder with --out")
+            raise Misuse(f"{parent} is not a writable folder: name another folder with --out")
 
 
 def ask_first(url: str, yes: bool) -> None:
-    """Ask for confirmation before an engine on another machine is tested. With ``yes``, do not ask.
+    """Ask the user to confirm a fault-injection test if the server at ``url`` is on another
+    machine. With ``yes``, do not ask.
 
-    Raises `Misuse` if the URL is wrong, or if there is no terminal to ask on.
+    Raises `Misuse` if ``url`` is not a valid backend URL, or if there is no terminal to ask on.
     """
     if "://" not in url:
-        raise Misuse(f"the engine {url!r} is neither a URL nor one of the names {', '.join(SITES)}")
+        raise Misuse(
+            f"the value {url!r} of --engine is neither a URL nor one of the backends that can be started for the "
+            f"test: {', '.join(SITES)}"
+        )
     existing_target(url)
     if yes or is_local(url):
         return
     shown = str(url)
     if not at_a_terminal():
         raise Misuse(
-            f"the engine {shown} is not on this machine, and there is no terminal to ask for confirmation: give "
-            "--yes to test it anyway"
+            f"{shown} is on another machine, so a fault-injection test against it needs confirmation, but "
+            "there is no terminal to ask on: give --yes to test it anyway"
         )
     click.confirm(
         f"{shown} is not on this machine. Test it, with names in a namespace of their own?", abort=True, err=True
@@ -232,7 +242,7 @@ def delayed_interrupts() -> Generator[Callable[[], None]]:
 
     def receive(signum: int, frame: object) -> None:
         if not received:
-            say("interrupted: repairing all faults first")
+            say("interrupted: undoing the faults that the test injected, and then exiting")
         received.append(signum)
 
     def check() -> None:
@@ -269,7 +279,7 @@ def targets(engines: Sequence[str], ttl_s: float) -> Generator[tuple[str, Abstra
         except (NotInstalled, ImportError) as missing:
             if engines:
                 raise Unsupported(str(missing)) from missing
-            say(f"{SITES[name].title} is not tested: {missing}")
+            say(f"skipping the test of {SITES[name].title}, because software that it needs is missing: {missing}")
 
 
 def planned(
@@ -288,10 +298,7 @@ def planned(
     for what, given_names, found in (("workload", workloads, refused), ("fault", faults, impossible)):
         for name, why in found.items():
             if given_names:
-                raise Unsupported(
-                    f"the {what} {name} is not possible on {target.title}, so this fault-injection test "
-                    f"cannot use it: {why}"
-                )
+                raise Unsupported(f"cannot test {target.title} with the {what} {name} that you asked for: {why}")
     return StormPlan(
         tuple(name for name in workloads or WORKLOADS if name not in refused),
         tuple(name for name in chosen if name not in impossible),
@@ -309,7 +316,7 @@ def show(outcome: StormOutcome) -> None:
         promised = [one.verdict for one in outcome.judged if one.workload == name and one.promised]
         bare = [one.verdict for one in outcome.judged if one.workload == name and not one.promised]
         kept = ", ".join(verdict.name for verdict in promised if verdict.ok)
-        click.echo(f"  {name:11} {outcome.acquired[name]:6,} turns; guarantees kept: {kept}")
+        click.echo(f"  {name:11} ran with {outcome.acquired[name]:6,} acquisitions; guarantees kept: {kept}")
         for verdict in promised:
             if not verdict.ok:
                 click.echo(f"    {verdict}")
@@ -318,5 +325,8 @@ def show(outcome: StormOutcome) -> None:
         for verdict in bare:
             if verdict.counts:
                 found = ", ".join(f"{count} {kind}" for kind, count in verdict.counts.items())
-                click.echo(f"              in a bare file, which a lock alone cannot protect: {found}")
+                click.echo(
+                    "              for comparison, the same writes to a plain file without fencing tokens had "
+                    f"these errors: {found}"
+                )
     click.echo(f"  written to {outcome.folder}")

@@ -1,4 +1,6 @@
-"""The standard streams of the command, also if one of them is closed, or the disk behind it is full."""
+"""Sets up stdin, stdout and stderr for the ``holdfast`` command. It copes with streams that are closed, or
+redirected to a full disk.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,9 @@ def prepare_streams() -> None:
 
 
 def is_terminal(stream: TextIO | None) -> bool:
-    """Return whether a standard stream is a terminal. A stream that was closed when Python started is None."""
+    """Return whether ``stream``, such as `sys.stdout`, is a terminal. ``stream`` may be None, which is what Python sets
+    a standard stream to if it was closed at startup.
+    """
     return stream is not None and stream.isatty()
 
 
@@ -64,12 +68,14 @@ class _MessageFile(io.FileIO):
 
 
 def _buffered(file: io.FileIO, stream: Any) -> Any:
-    """Return a line-buffered text stream on ``file`` that replaces the standard stream
-    ``stream``, with the same encoding.
+    """Return a line-buffered replacement for ``stream``, which is stdout or stderr. It writes to
+    ``file`` with the same encoding.
 
-    ``stream`` is None if that standard stream was closed. The result is buffered even if PYTHONUNBUFFERED is set,
-    because without a buffer Python ignores partial writes to a full disk. On Windows, whose consoles need a special
-    stream, ``stream`` is returned unchanged.
+    The replacement is buffered even if PYTHONUNBUFFERED is set. Without a buffer, Python would silently drop the rest
+    of a write when the disk fills up.
+
+    ``stream`` is None if it was closed. On Windows, an open ``stream`` is returned unchanged, because consoles
+    there need a special stream.
     """
     if os.name != "posix" and stream is not None:
         return stream

@@ -30,7 +30,10 @@ class _Widths(NamedTuple):
 
 
 def plain_table(*headers: str, numbers: Container[str] = ()) -> Table:
-    """Return an empty table without lines. Columns whose headers are in ``numbers`` are aligned at the right."""
+    """Return an empty, borderless table with the given column headers.
+
+    The keyword argument ``numbers`` lists the headers of numeric columns, which are right-aligned.
+    """
     table = Table(box=None, pad_edge=False, header_style="")
     for header in headers:
         table.add_column(header, justify="right" if header in numbers else "left", overflow="fold")
@@ -38,11 +41,11 @@ def plain_table(*headers: str, numbers: Container[str] = ()) -> Table:
 
 
 def fitted(table: Table, width: int) -> RenderableType:
-    """Fit a table into ``width`` characters and return it. If it has too many columns to fit, return its
-    rows as plain text instead.
+    """Adjust the columns of ``table`` so that it fits into ``width`` characters, and return it. If that is impossible,
+    return its rows as plain text instead.
 
-    The table's cells must be strings. In columns with ``no_wrap`` they stay on one line; in other columns, long texts
-    wrap. Numbers stay with their units, and only words longer than a third of the width are broken.
+    All cells must be strings. Long cells wrap, except in columns marked ``no_wrap``. A line never breaks inside a
+    quantity such as ``15 s``. A word is split only if it is longer than a third of ``width``.
     """
     gap = table.padding[1] + table.padding[3]
     needed = [_widths(column, max(SHORT_WORD, width // 3)) for column in table.columns]
@@ -72,8 +75,9 @@ def _widths(column: Column, longest_word: int) -> _Widths:
 def _as_texts(table: Table, width: int) -> Iterator[tuple[str, int]]:
     """Render a table as plain lines for a narrow terminal, and yield each line with its indentation level.
 
-    A row becomes ``first cell  heading: cell  heading: cell``, wrapped at ``width``. The first cell gets its column
-    heading only if it starts with a digit.
+    Each cell is labelled with its column heading, as in ``holders: 1``, and the row is wrapped at ``width``.
+    A row's first cell usually is a name and gets no label. It gets one if it starts with a digit, since a
+    bare number would be unclear.
     """
     names = [str(column.header).replace("-\n", "-").replace("\n", " ").strip() for column in table.columns]
     for row in zip(*(map(str, column.cells) for column in table.columns), strict=True):

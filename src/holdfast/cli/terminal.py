@@ -1,4 +1,6 @@
-"""The keys and signals that a full-screen view in the terminal reacts to."""
+"""Handles key presses and signals for the full-screen display of ``holdfast watch``: quitting, suspending with
+Ctrl-Z, and resizing the window.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The classes of all verbs of the command: how options and CMD are read, and what is said about mistakes."""
+"""The click base classes for the subcommands of ``holdfast``, which the code calls verbs.
+
+They separate holdfast's own options from those of the program that the user wants to run (CMD). They also give helpful
+errors for mistakes on the command line.
+"""
 
 from __future__ import annotations
 
@@ -29,9 +33,11 @@ AFTER_CMD = {
 class Verb(click.Command):
     """A subcommand of ``holdfast``, such as ``holdfast run``, that checks its arguments more strictly than click does.
 
-    It rejects conflicting values for an option that takes one value. It also checks for options that follow the user's
-    command (CMD) when there is no ``--`` before CMD, since they could be meant for either program. It accepts a few of
-    these as its own and prints a notice; any other is an error.
+    It rejects conflicting values for an option that takes one value.
+
+    It also catches ambiguous options. In ``holdfast run NAME ./backup --ttl 5``, no ``--`` marks where the user's
+    command starts, so ``--ttl`` could be meant for either program. Options listed in `AFTER_CMD` go to holdfast, with a
+    printed notice. Any other option in that position is an error.
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -63,11 +69,11 @@ class Verb(click.Command):
     def _read(
         self, ctx: click.Context, args: Sequence[str], *, interspersed: bool = True, only: Container[str] | None = None
     ) -> tuple[list[str], dict[click.Option, list[Any]]]:
-        """Parse the command line ``args``, and return its positional arguments and a dict with all the
-        values given for each option.
+        """Parse the command line ``args``. Return its positional arguments, and a dict that maps each option to
+        all the values given for it.
 
-        If ``interspersed`` is false, stop parsing options at the first positional argument. If ``only`` is given,
-        recognise only the options with these names. Raises `click.UsageError` for invalid options.
+        With ``interspersed=False``, option parsing stops at the first positional argument. ``only`` can limit parsing
+        to some options, such as ``{"--help"}``. Raises `click.UsageError` for invalid options.
         """
         options = [param for param in self.params if isinstance(param, click.Option)]
         options.append(click.Option(sorted({"--help", *self.get_help_option_names(ctx)}), is_flag=True))
@@ -102,10 +108,11 @@ class Verb(click.Command):
         return rest
 
     def _check_cmd(self, ctx: click.Context, words: Sequence[str]) -> None:
-        """Check whether options that follow the user's command could be meant either for that command or for holdfast.
+        """Reject or warn about options that could be meant either for holdfast or for the program that it runs.
 
-        ``words`` is the command to run, with its arguments, and was not preceded by ``--``. A few of holdfast's own
-        options are accepted there, with a printed notice. Any other option raises `click.UsageError`.
+        ``words`` is that program with its arguments, such as ``["./backup", "--ttl", "5"]``, and the user wrote no
+        ``--`` before it. Options listed in `AFTER_CMD` go to holdfast, with a printed notice. Any other option in
+        ``words`` raises `click.UsageError`.
         """
         cmd, path = words[0], ctx.command_path
         known = {"--help", *AFTER_CMD.get(self.name or "", "").split()}
@@ -114,12 +121,15 @@ class Verb(click.Command):
         except click.UsageError as wrong:
             option = getattr(wrong, "option_name", "--option")
             raise click.UsageError(
-                f"{option} after {cmd} is ambiguous: if it is for {cmd}, put -- before {cmd}, as in -- {cmd} "
-                f"{option}; if it is for {path}, put it before {cmd}",
+                f"{option} after {cmd} is ambiguous: to pass it to your program, write '-- {cmd} {option}'; "
+                f"to use it as an option of '{path}', put it before {cmd}",
                 ctx,
             ) from None
         if taken := [*map(_names, given), *["--"] * ("--" in words)]:
-            say(f"{', '.join(taken)} after {cmd} is read by {path}; if it is for {cmd}, put -- before {cmd}")
+            say(
+                f"{', '.join(taken)} after {cmd} is treated as an option of '{path}'; if you meant it for your "
+                f"program {cmd}, put '--' before {cmd}"
+            )
 
     def _check_hyphens(self, ctx: click.Context, args: Sequence[str]) -> None:
         """Raise `click.UsageError` if a long option is written with one hyphen instead of two, or with an en or em dash

@@ -1,4 +1,4 @@
-"""The verb ``holdfast watch``, which shows the status of an engine live in the terminal."""
+"""The subcommand ``holdfast watch``, which shows the live status of locks and elections in the terminal."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def command(client: Client, prefix: str, interval: float, as_json: bool) -> None
 
 
 def line(event: StatusEvent) -> str:
-    """Return a change of the status, such as a new leader, as one line."""
+    """Format an event of ``holdfast watch``, such as an election getting a new leader, as one line with a timestamp."""
     where = f"{event.address}: " if event.address else ""
     return printable(f"{clock(event.at, date=True)}  {where}{event.text}")
 
@@ -102,6 +102,8 @@ def show(follower: StatusFollower) -> None:
 def screen(follower: StatusFollower, events: list[StatusEvent], width: int, height: int) -> Any:
     """Build the full-screen display of ``holdfast watch``: the current time, tables with the status of the locks, and
     the most recent ``events``.
+
+    ``follower`` is the object that polls the backend and holds the latest status.
     """
     from rich.console import Group
     from rich.layout import Layout

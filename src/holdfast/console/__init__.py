@@ -1,6 +1,8 @@
-"""The console: a page in the browser that shows the status of an engine live. It needs the extra ``console``.
+"""The web console: a browser page that shows the live status of locks, elections and key-value stores. Install its
+dependencies with ``pip install holdfast[console]``.
 
-`collector` reads the status of the engine, and `updates` sends it to the open pages. `stores` shows and drains the
-nodes of stores. `guard` checks requests, `app` answers them, and `serve` runs the server. The folder ``page`` has the
-files for the browser.
+- `collector` reads the status from the backend, and `updates` sends it to the connected browsers.
+- `stores` reads the status of key-value stores, and can move all data off one of their servers.
+- `guard` checks HTTP requests, `app` answers them, and `serve` runs the server.
+- The folder ``page`` has the files for the browser.
 """

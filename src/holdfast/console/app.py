@@ -1,4 +1,8 @@
-"""The web application of the console: it serves the page and its updates, and accepts a few changes."""
+"""The HTTP endpoints of holdfast's web console, a page that shows the live status of locks.
+
+They serve the page and its updates. They also let a user evict a lock's holder, hand over a leadership, or move all
+data off a store's server.
+"""
 
 from __future__ import annotations
 
@@ -51,9 +55,10 @@ MEDIA_TYPES = {
 class ConsoleSettings:
     """The settings of the web console.
 
-    ``engine`` is the engine's name as the page shows it. ``token`` is the access token that a browser must
-    send in order to change anything, such as to evict a lock's holder. If ``closed`` is true, it is needed
-    to view the status as well.
+    ``engine`` is the backend's name as the page shows it.
+
+    ``token`` is the access token. A browser must send it in order to change anything, such as to evict a lock's holder.
+    ``closed`` means closed to the public: even viewing the status then requires the token.
 
     ``names`` are host names under which browsers may open the page. ``stores`` are the names of the
     key-value stores that the page shows. With ``probe``, the console acquires a lock of its own each second,
@@ -117,7 +122,7 @@ class Console:
         return StreamingResponse(updates, media_type="text/event-stream")
 
     async def view(self, request: Request) -> Response:
-        """Handle an HTTP request that lists the locks currently visible in a user's browser. The web console then
+        """Handle an HTTP request in which a browser reports which locks are on its screen. The web console then
         refreshes the status of those locks every second.
         """
         self._check(request, self._settings.closed)
@@ -142,7 +147,9 @@ class Console:
 
         owners = await run_in_threadpool(evict_claim)
         if not owners:
-            raise Misuse("nothing to evict: no client holds or waits for the lock with this token any more")
+            raise Misuse(
+                "nothing to evict: the client with this fencing token no longer holds the lock or waits for it"
+            )
         log.warning("evicted %s from %s:%s (token %s)", owners[0], body["kind"], body["name"], body["token"])
         self._hub.refresh()
         return JSONResponse({"owner": owners[0]})
@@ -198,7 +205,7 @@ def _is_lock(address: object) -> bool:
 
 
 def _page_files() -> Iterator[tuple[str, Response]]:
-    """Yield the path of each file of the web page, with the response for it."""
+    """Yield the URL path and a ready-made HTTP response for each static file of the web console."""
     page = Path(__file__).parent / "page"
     for file in page.rglob("*.*"):
         name = file.relative_to(page).as_posix()
@@ -207,10 +214,10 @@ def _page_files() -> Iterator[tuple[str, Response]]:
 
 
 async def _read_body(request: Request, **fields: type) -> dict[str, Any]:
-    """Return the JSON object in the body of an HTTP request.
+    """Read the body of an HTTP request as a JSON object, and return it.
 
-    The keyword arguments give the name and type of each expected field. Raise an HTTP error unless the object has
-    exactly those fields, with those types.
+    ``fields`` gives the name and type of each expected field, as in ``_read_body(request, name=str, token=int)``. Raise
+    an HTTP error unless the object has exactly those fields, with those types.
     """
     body = b""
     async for part in request.stream():

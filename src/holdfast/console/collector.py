@@ -1,11 +1,11 @@
-"""Reads the status of an engine for the console, in many small steps that cost the engine little.
+"""Polls the lock backend for the status that the web console displays, in small requests that add little load.
 
-Locks that a page shows, and partitions that move, are read every second. Everything else is read in turn, as often as
-its share of the time allows: all requests together may take `SHARE` of the time. Only the first reading of everything
-may take more, so that the page is soon complete.
+Locks that are visible in a browser are read every second. So are partitions that are changing owner. Everything else is
+read round-robin, within a budget: the console's requests may use only the fraction `SHARE` of the backend's time. The
+first full read may exceed that budget, so that the page fills quickly.
 
-The cost of a request is taken from the fastest of the last replies, since a reply may also be late because this machine
-is busy.
+The cost of a request is estimated from the fastest recent reply. Slower replies may only mean
+that this machine was busy.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class StatusCollector:
         self.follower = StatusFollower(session, see=self._gather)
         self._session, self._runtime, self._engine = session, session.runtime, session.engine
         self._publish, self._probe = publish, probe
-        # This maps each address (kind:name) to its lock, election or other queue, as last listed by the server.
+        # Maps each address (kind:name) to its lock, election, group or partition, as last listed by the server.
         self._turnstiles: dict[str, Turnstile] = {}
         self._parts: dict[str, Snapshot] = {}
         self._seen_at: dict[str, float] = {}
@@ -76,7 +76,7 @@ class StatusCollector:
         self._listed = False
         self._complete = False
         self._took_s: dict[str, deque[float]] = {}  # maps a kind of request to the durations of the last such requests
-        self._requests = 0  # the number of requests needed for the last read of all elections, groups and partitions
+        self._requests = 0  # How many requests it last took to poll the status of elections, groups and partitions.
         # Each kind of status data is refreshed on its own schedule. These are the times at
         # which the next reads are due.
         self._fleet_at = self._signalled_at = self._view_at = self._list_at = self._rest_at = 0.0
@@ -102,9 +102,10 @@ class StatusCollector:
             self._fleet_at = 0.0
 
     async def wait(self) -> None:
-        """Wait until the web console's next status read is due.
+        """Wait until it is time for the web console to poll the backend again.
 
-        The wait ends early if the engine reports a change, or if a browser page starts to show other locks.
+        The wait ends early if the backend reports a change, or if the set of locks that are
+        visible in a browser changes.
         """
         due = [self._fleet_at]
         if self.follower.out_since is None:
@@ -154,8 +155,10 @@ class StatusCollector:
     async def _gather(self, lengths: LeaseLengths, patience_s: float) -> Overview:
         """Read and return the status of all elections, groups and partitions for the web console.
 
-        The first call reads every partition. Later calls reread only those that are changing owner, and reuse the
-        last known status of the others. ``lengths`` estimates the TTL of each lease, and ``patience_s`` is the
+        The first call reads every partition. Later calls reread only those that are changing owner, and reuse the last
+        known status of the others.
+
+        ``lengths`` is an object that remembers the estimated TTL of each lease. ``patience_s`` is the
         request timeout in seconds.
         """
         began = self._runtime.now()
@@ -179,16 +182,20 @@ class StatusCollector:
         return replace(view, locks=(), announcing=announcing, read_at=self._runtime.now())
 
     def _moving(self, sets: Iterable[PartitionsStatus]) -> list[Turnstile]:
-        """Return the lock queues of the partitions in ``sets`` that have no owner or are changing owner, so that
-        their status can be polled.
+        """Return the locks of the partitions that have no owner or are changing owner, so that they can be polled.
 
-        At most `BATCH` are returned, starting with those that were polled longest ago.
+        Each item of ``sets`` is the status of a workload that is split into partitions. A process owns a partition by
+        holding its lock. At most `BATCH` locks are returned, starting with those that were polled longest ago.
         """
         moving = [partition_turnstile(one.name, number) for one in sets for number in unsettled(one)]
         return heapq.nsmallest(BATCH, moving, key=lambda one: self._seen_at.get(one.address, 0.0))
 
     def _publish_fleet(self, view: Overview) -> None:
-        """Send the status of elections, groups and partitions to all browser pages that show the web console."""
+        """Send the status snapshot ``view`` to all browsers that show the web console, leaving out the locks.
+
+        What remains is called the fleet: leader elections, groups of processes, and the
+        partitions of work that they share.
+        """
         fleet = document(view, everything=True)
         del fleet["locks"]
         self._publish("places", {one["name"]: one.pop("places") for one in fleet["partitions"]})
@@ -217,10 +224,10 @@ class StatusCollector:
     # owner are polled separately.
 
     async def _list(self) -> None:
-        """List all locks, elections and groups on the engine, and tell the open browser pages which
-        locks were added or deleted.
+        """Refresh the web console's list of the locks, elections and groups that exist on the backend.
 
-        Only the names are read here. The status of each one is read later.
+        Only their names are read here; the status of each one is read later. The browsers that show the console are
+        told at once about new and deleted locks.
         """
         began = self._runtime.now()
         before, self._turnstiles = self._turnstiles, await self._pages()
@@ -244,7 +251,11 @@ class StatusCollector:
             self._fleet_at = self._signalled_at
 
     async def _pages(self) -> dict[str, Turnstile]:
-        """Read all locks, elections, groups and partitions on the engine, and return them by address."""
+        """List all locks, elections, groups and partitions on the backend, requesting one page
+        of the list after another.
+
+        Return a dictionary whose keys have the form ``kind:name``.
+        """
         found: dict[str, Turnstile] = {}
         page = await self._session.call(self._engine.page(""))
         while True:
@@ -275,10 +286,11 @@ class StatusCollector:
             self._rest_at = self._runtime.now() + cost_s / BUSY_SHARE
 
     async def _read(self, turnstiles: Sequence[Turnstile], give_up_at: float | None = None) -> None:
-        """Read the holders and waiters of these locks and partitions, and send the results for locks
-        to the open browser pages.
+        """Read who holds and who waits for each lock in ``turnstiles``, and send the results to the browsers
+        that show the web console.
 
-        Raises `Unavailable` if the engine has not answered by the time ``give_up_at``.
+        Locks that stand for the ownership of a partition are only cached here, not sent. Raises `Unavailable` if the
+        backend has not answered by the time ``give_up_at``.
         """
         until = self._runtime.now() + self._session.patience_s if give_up_at is None else give_up_at
         snapshots = await self._session.call_many([self._engine.look(one) for one in turnstiles], until)
@@ -306,20 +318,21 @@ class StatusCollector:
                 known.pop(address, None)
 
     def _add_cost(self, kind: str, count: int, began: float) -> float:
-        """Record the duration of ``count`` requests for lock status, and return an estimate of how many
-        seconds the server spent on them.
+        """Record how long ``count`` requests took since the time ``began``, and return an estimate of how many
+        seconds of server time they cost.
 
-        ``began`` is the time at which they were sent. Durations are tracked separately for each ``kind`` of request.
+        The estimate is ``count`` times the duration of the fastest recent request of the same ``kind``. For example,
+        the kind "list" is for requests that list lock names.
         """
         now = self._runtime.now()
         took_s = self._took_s.setdefault(kind, deque(maxlen=REMEMBERED))
         took_s.append((now - began) / max(1, count))
-        # Estimate the server's work from the fastest recent request, because slower ones also include time spent
-        # waiting for something else.
+        # The fastest recent request is the best estimate of the server time that one request costs. Slower ones also
+        # include delays, such as this machine being busy.
         cost_s = min(*took_s, USUAL_S if len(took_s) < ENOUGH else NEVER_S) * count
         if self._complete:
-            # To limit the load on the server, postpone the next poll of the locks that nobody is viewing. The delay is
-            # proportional to the cost of the requests just made.
+            # To limit the load on the server, postpone the next poll of the locks that are not visible in any browser.
+            # The more the last requests cost, the longer the delay.
             self._rest_at = max(self._rest_at, began) + cost_s / SHARE
         return cost_s
 

@@ -80,7 +80,7 @@ class RequestGuard:
 
 
 def _is_page_of(origin: str, host: str) -> bool:
-    """Return whether the Origin header of a request names a page of ``host``."""
+    """Return whether ``origin``, the Origin header of an HTTP request, has the same host name and port as ``host``."""
     try:
         return urlsplit(origin).netloc == host
     except ValueError:

@@ -1,4 +1,6 @@
-"""The server of the console: its socket, its token, and its life."""
+"""Runs the HTTP server of holdfast's web console, a page that shows the live status of locks. This module opens the
+listening socket, sets up the access token, and starts and stops the server.
+"""
 
 from __future__ import annotations
 
@@ -40,20 +42,20 @@ class ListeningSocket(NamedTuple):
 def listen(where: str, settings: ConsoleSettings) -> ListeningSocket:
     """Open the listening socket of the web console at ``where``: [HOST][:PORT], by default 127.0.0.1:8642.
 
-    The environment variable HOLDFAST_CONSOLE_TOKEN sets the access token. Which requests need the
-    token depends on the address:
+    The environment variable HOLDFAST_CONSOLE_TOKEN sets the access token. If other machines can reach the address, the
+    variable must be set, or `Misuse` is raised. At a loopback address it is optional: without it, a random token is
+    generated if one is needed.
 
-    - If other machines can reach the address, all requests need it. `Misuse` is raised if the variable is not set.
-    - At a loopback address, all requests need it if the variable or ``settings.names`` (public host names) is set,
-      since other machines may then connect through a proxy. Otherwise only requests that change something need it. If
-      the variable is not set, a random token is generated.
+    If the variable is set, all requests need the token. They also need it if ``settings.names`` lists
+    public host names, since other machines may then connect through a proxy. Otherwise, only requests
+    that change something need it.
     """
     host, port = _parse_address(where)
     token = os.environ.get(TOKEN, "").strip()  # secrets often end with a newline, which no request can contain
     if token and len(token) < LEAST_TOKEN:
         raise Misuse(
-            f"{TOKEN} has {len(token)} characters, but {LEAST_TOKEN} at least are needed for the web "
-            "console's access token; generate one with: openssl rand -hex 16"
+            f"{TOKEN} has {len(token)} characters, but the web console's access token needs at least "
+            f"{LEAST_TOKEN}; generate one with: openssl rand -hex 16"
         )
     is_open = not _is_loopback(host)
     if is_open and not token:

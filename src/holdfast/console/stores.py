@@ -1,4 +1,6 @@
-"""The stores that the console shows: the status of their nodes, and draining a node."""
+"""Lets holdfast's web console display the servers of replicated key-value stores, and move all data
+off a server ("drain" it).
+"""
 
 from __future__ import annotations
 
@@ -48,14 +50,14 @@ class StoreOverview:
     def drain(self, name: str, node: str, epoch: int) -> None:
         """Start moving all data off the server ``node`` of the store ``name``, in the background.
 
-        ``epoch`` is the version of the store's server list on which the user based this decision. Raises `Misuse` if
-        the list has changed since. If the move is interrupted, `holdfast store apply` can continue it.
+        ``epoch`` is the version of the store's server list that the user saw when asking for the move. Raises `Misuse`
+        if the list has changed since. If the move is interrupted, `holdfast store apply` can continue it.
         """
         planned = self.plan(name, node)
         if planned.before.epoch != epoch or planned.before.moving:
             raise Misuse(
-                "the nodes of the store have changed meanwhile, so the drain was not started: review the new "
-                "plan for moving the data, and confirm again"
+                "no data was moved off the node, because the nodes of the store have changed since you saw "
+                "the plan: review the new plan for moving the data, and confirm again"
             )
         self._troubles.pop(name, None)
         threading.Thread(target=self._apply, args=(name, planned), name="holdfast-console-drain", daemon=True).start()

@@ -1,4 +1,7 @@
-"""Updates for the open pages. One thread reads the status of the engine for all of them, and rests without pages."""
+"""Sends status updates to the browser tabs that show holdfast's web console.
+
+One thread polls the lock backend on behalf of all tabs. It stops polling while no tab is connected.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +67,7 @@ class UpdateHub:
         self._leave()
 
     def close(self) -> None:
-        """Stop reading the status of the engine, and disconnect all open pages."""
+        """Stop polling the lock backend, and disconnect all browsers that show the web console."""
         self._closed = True
         self.active.set()
         self.refresh()

@@ -1,3 +1,3 @@
-"""`Assignment` at its former place."""
+"""Re-exports `Assignment`, so that imports from its old module still work."""
 
 from .partitions.assignment import Assignment as Assignment

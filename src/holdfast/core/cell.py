@@ -1,4 +1,8 @@
-"""The protocol of cells: opening a cell raises its fence, and a put needs that fence and the current version."""
+"""Functions that read and write cells. A cell is a value on the server that only the holder of a lock may write.
+
+A writer first opens the cell, which records the writer's fencing token there and shuts out all earlier writers. Each
+write must then carry that token and the cell's current version.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +16,9 @@ from .session import Session, lost_message
 
 
 class CellOpening:
-    """A handle for writing to a cell, which is a stored value that only a lease's holder may write. The handle
-    remembers the cell's last known value and version.
+    """A handle through which the holder of a lock writes to a cell, a stored value that the lock protects.
+
+    The handle remembers the cell's last known value and version.
     """
 
     __slots__ = ("cell", "fence", "max_value_bytes", "pending", "unknown", "value", "version")
@@ -41,12 +46,13 @@ def check_cell(engine: Capabilities, name: str) -> str:
 
 
 def entry(key: str, value: bytes, create: bool) -> Change:
-    """Return a `Change` that sets the entry ``key`` of a cell (a small stored record) to ``value``. With ``create``, an
-    existing entry is left as it is.
+    """Build a request to store ``value`` under ``key`` in a cell, a lock-protected record on the server.
+
+    If ``create`` is true, the value is stored only if the key does not exist yet.
     """
     # Raises `Misuse` if `value` is None.
     if value is None:  # pyright: ignore[reportUnnecessaryComparison]
-        raise Misuse("an entry of a cell must be bytes, not None; call delete(key) to remove an entry")
+        raise Misuse("the value to store under a key must be bytes, not None; call delete(key) to remove an entry")
     return Change(key, value, create)
 
 
@@ -58,9 +64,9 @@ async def open_cell(session: Session, cell: str, claim_state: ClaimState, give_u
     """
     if claim_state.claim.weight < claim_state.turnstile.capacity:
         raise Misuse(
-            "a cell can only be opened under an exclusive lease, but this lease holds only "
-            f"{claim_state.claim.weight} of {claim_state.turnstile.capacity} permits of "
-            f"{claim_state.turnstile.address}; use a lock to protect the cell"
+            "a cell (a lock-protected value) can only be opened under an exclusive lease, but this lease "
+            f"holds only {claim_state.claim.weight} of {claim_state.turnstile.capacity} permits of "
+            f"{claim_state.turnstile.address}; use a lock to protect the cell, not a semaphore or a read lock"
         )
     if claim_state.ended:
         raise LeaseLost(lost_message(claim_state))
@@ -69,8 +75,8 @@ async def open_cell(session: Session, cell: str, claim_state: ClaimState, give_u
     reply = await session.call(session.engine.open(cell, fence), give_up_at)
     if reply.foreign:
         raise Misuse(
-            f"the cell {cell!r} belongs to {reply.turnstile}, so it cannot be opened under a lease on "
-            f"{fence.turnstile}: acquire the lock that it belongs to"
+            f"the cell {cell!r} belongs to {reply.turnstile}, and only the holder of that lock may write to "
+            f"it: acquire that lock instead of {fence.turnstile}"
         )
     if not reply.accepted:
         raise _stale(cell, fence, reply.token)
@@ -84,16 +90,15 @@ async def put(
     changes: Sequence[Change],
     give_up_at: float = NEVER_S,
 ) -> tuple[bool, ...]:
-    """Write ``value`` to a cell (a stored value that only a lock's holder may write), and apply ``changes`` to
-    the cell's key-value entries.
+    """Write atomically to a cell, a lock-protected record that consists of one main value and a dict of entries.
 
-    ``opening`` is the handle that the caller got when it opened the cell for writing. Return a bool for each change,
-    which says whether it was applied.
+    ``opening`` is the write handle that `open_cell` returned. ``value`` replaces the main value, unless it is None.
+    ``changes`` set or delete entries. Return one bool per change, which says whether it was applied.
+
+    Raises `StaleToken` if another client has taken over the cell, and `Unavailable` if nothing was written. Raises
+    `OutcomeUnknown` if the write may or may not have happened. In that case the next call resends the write first, so a
+    delayed copy can never overwrite a later value.
     """
-    # The whole write is atomic. If `value` is None, only the cell's entries change. This function raises
-    # `StaleToken` if another client has taken over the cell, and `Unavailable` if nothing was written. It raises
-    # `OutcomeUnknown` if the write may or may not have happened. The next call then retries that write first, so
-    # that it can never overwrite a later value.
     for data in (value, *(change.value for change in changes)):
         if data is not None and not isinstance(data, bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise Misuse(f"a cell stores bytes, not {type(data).__name__}")
@@ -117,11 +122,10 @@ async def _settle(
     value: bytes | None,
     give_up_at: float = NEVER_S,
 ) -> CellReply:
-    """Send ``request``, which writes ``value`` to a cell, and return the reply. A cell is a stored value that only
-    a lock's holder may write.
+    """Send a write request for a lock-protected value (a cell), and return the server's reply.
 
-    ``opening`` is this client's handle on the cell. It is updated with the cell's new version and value. Raises
-    `StaleToken` if the write was refused.
+    On success, the write handle ``opening`` remembers the new ``value`` and its version. Retries stop at the time
+    ``give_up_at``. Raises `StaleToken` if the server refuses the write.
     """
     # Remember this write as pending. If no reply arrives, its outcome is unknown, and it must be
     # resent before the next write.
@@ -133,8 +137,8 @@ async def _settle(
             opening.pending = None
         elif isinstance(error, Unavailable):
             raise OutcomeUnknown(
-                f"the write to the cell {opening.cell!r} was not confirmed, so it may or may not have been "
-                f"done: {error}"
+                f"the write to the stored value (cell) {opening.cell!r} was not confirmed, so it may or may "
+                f"not have been done: {error}"
             ) from error
         raise
     except BaseException:  # The call was interrupted, so it is unknown whether the server executed the write.
@@ -153,19 +157,20 @@ async def _settle(
 async def read(
     session: Session, cell: str, keys: Sequence[str] | None, with_value: bool = True, give_up_at: float = NEVER_S
 ) -> CellSnapshot:
-    """Return the contents of a cell, which is a stored value with additional key-value entries. Reading needs no lock,
-    and does not disturb the cell's writer.
+    """Read a cell, a record on the server that consists of one main value and a dict of entries.
+
+    ``keys`` selects the entries to read, and None selects all. The main value is read only if ``with_value`` is true.
+    Reading needs no lock, and does not disturb the cell's writer.
     """
-    # If `keys` is None, all entries are read.
     return await session.call(session.engine.read(cell, keys, with_value), give_up_at)
 
 
 async def read_own(session: Session, opening: CellOpening, keys: Sequence[str] | None) -> CellSnapshot:
-    """Read the entries ``keys`` of a cell, which is a stored value with key-value entries. ``opening`` is the handle
-    that this client got when it opened the cell for writing.
+    """Read from a lock-protected record (a cell), and check that this client is still its writer.
+
+    ``opening`` is the write handle that `open_cell` returned. ``keys`` selects which of the record's entries to read,
+    and None selects all. Raises `StaleToken` if someone has opened the cell for writing again since.
     """
-    # If `keys` is None, all entries are returned. Raises `StaleToken` if `opening` is out of date because someone has
-    # opened the cell for writing again.
     if opening.pending is not None:
         await _settle(session, opening, *opening.pending)
     snapshot = await read(session, opening.cell, keys, with_value=False)

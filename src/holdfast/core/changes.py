@@ -1,8 +1,8 @@
-"""The history of changes of a leader or of an assignment, for people to read.
+"""The failover history: a log of recent changes of an election's leader, or of the owners of partitions.
 
-A history says who noticed a change, when, and how long each step took. It is stored in the same cell as the leader's
-record or the assignment, and written with it in one put. Nothing is decided by it, since its times come from the clocks
-of different machines.
+Each entry says who noticed the change, when, and how long each step of the failover took. The history is saved in the
+same write as the new leader or the new owners. It is only for people to read. No code bases a decision on it, because
+its timestamps come from the clocks of different machines.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class ChangeStep(NamedTuple):
 
 
 class FailoverChange(NamedTuple):
-    """A history entry that describes one failover: a new leader of an election, or new owners of partitions."""
+    """A log entry about one failover, for example the election of a new leader after the old one died."""
 
     # `what` says what changed and `why` gives the reason, each in one line of text. `by` names the process that made
     # the change. `steps` lists the stages of the change in chronological order.
@@ -39,9 +39,7 @@ class FailoverChange(NamedTuple):
 
 
 def dump(changes: Sequence[FailoverChange]) -> list[Any]:
-    """Convert the most recent entries of a failover history (changes of a leader, or of the owners of partitions) to
-    lists that can be stored as JSON.
-    """
+    """Convert a list of failovers to nested lists that can be stored as JSON. Only the last 20 are included."""
     return [
         [one.what, one.why, one.by, [[step.what, round(step.at, 3)] for step in one.steps]] for one in changes[-KEPT:]
     ]

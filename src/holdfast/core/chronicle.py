@@ -1,4 +1,4 @@
-"""`FailoverChange`, once named `Change`, at its former place."""
+"""Re-exports `FailoverChange` under its old name `Change`, so that old imports still work."""
 
 from .changes import FailoverChange as Change
 

@@ -1,4 +1,6 @@
-"""What a client knows about one of its claims. No I/O."""
+"""Classes that track a client's request for a lock, from waiting in the queue to the end of
+the lease. They do no I/O.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +21,10 @@ always for at least four fifths of it."""
 
 @functools.lru_cache
 def trusted_s(ttl_s: float) -> float:
-    """Return for how many seconds a client may rely on a lease of ``ttl_s`` seconds."""
-    # This is a little less than `ttl_s`, because the clocks of client and server may run at different speeds.
+    """Return for how many seconds a client may rely on a lease of ``ttl_s`` seconds.
+
+    This is a little less than ``ttl_s``, because the clocks of client and server may run at different speeds.
+    """
     return ttl_s - min(ttl_s * DRIFT_SHARE + DRIFT_FLOOR_S, ttl_s / 5)
 
 
@@ -38,8 +42,10 @@ class ClaimObserver(Protocol):
         """Handle the notification that another client is waiting for the lock that this client holds."""
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Return whether this client should now release a lock that other clients are waiting for. ``claim_state`` is
-        the state of its lease on that lock.
+        """Return whether the client may now release the lease ``claim_state`` in the background, to let
+        waiting clients have the lock.
+
+        For example, a lease that is only cached for reuse may be released while no thread is using it.
         """
         ...
 
@@ -94,28 +100,32 @@ class ClaimState:
         self.renews = renews
         self.max_hold_s = max_hold_s
         self.token = 0
-        # Whether the lock was granted. The waiting thread or task sets this itself when it finds out.
+        # This becomes True once the thread or task that requested the lock learns that it was granted.
         self.admitted = False
         self.wanted = False  # other clients are waiting for the lock that this client holds
         self.unknown = False  # a request about this lock got no reply, so the server may or may not have executed it
         self.renewing = False  # whether a request to renew this lease may be in flight
         self.unsure = False  # the last renewal failed
         self.ends_when_unsure = False  # whether a failed renewal ends the lease before its deadline
-        self.ended = ""  # How the lease ended: "released", "lost", "given up" or "detached". It is empty until then.
+        # This is empty until the lease ends. It then becomes "released", "lost", "given up" if the attempt to acquire
+        # the lock was cancelled, or "detached" if the lease was passed to another process.
+        self.ended = ""
         self.why = ""
         # This is when the lock request was first sent to the server. It is None whenever the server has no such
         # request, so that nothing needs to be released.
         self.first_sent: float | None = None
-        # This is when the lease expires. It is infinity (`NEVER_S`) until the server has confirmed the lease.
+        # The time at which the lease expires. Before the server's first reply there is no lease that could expire,
+        # so this starts as infinity.
         self.deadline = NEVER_S
-        # If a helper process also renews this lease, this function returns the expiry time that
-        # its renewals have reached.
+        # A helper process may renew this lease too. If so, this is a callable that returns when the lease
+        # expires according to the helper.
         self.helper_deadline: Callable[[], float] | None = None
         self.due = NEVER_S
         # While the client waits for the lock, this is when it next asks the engine whether it has been granted.
         self.check_at = NEVER_S
         self.hold_until = NEVER_S
-        # If the client keeps this lease for reuse, this is when it next checks whether to release it.
+        # A client can cache a lease after the application has released the lock. This is when it next checks whether to
+        # give the cached lease back to the server.
         self.release_at = NEVER_S
         self.scheduled_at = NEVER_S
         self.under_way: UnderWay = ""
@@ -127,15 +137,15 @@ class ClaimState:
         self.end_mailboxes: list[Mailbox] = []
 
     def acknowledge(self, sent: float, status: ClaimStatus, renew_share: float = 1 / 3) -> None:
-        """Record ``status``, the server's reply to a lock request or renewal that was sent at the time ``sent``.
+        """Update the lease's deadline after the server has answered a lock request or a renewal, and
+        schedule the next renewal.
 
-        This updates the lease's deadline and schedules the next renewal.
+        ``sent`` is the time at which the request was sent, and ``status`` is the reply. The next renewal is due when
+        the fraction ``renew_share`` of the lease's TTL has passed.
         """
-        # `sent` is the time at which the request was sent. The next renewal is due when the fraction `renew_share` of
-        # the lease's TTL has passed.
         ttl_s = self.claim.ttl_s
-        # Keep the known fencing token if the reply has none. That happens with a delayed reply from
-        # before this client got the lock.
+        # A reply that says "still waiting" has no fencing token. Such a reply can arrive late, after the lock was
+        # granted, and must not erase the token.
         if status.token:
             self.token = status.token
         self.deadline = sent + trusted_s(ttl_s)
@@ -145,7 +155,10 @@ class ClaimState:
         self.check_at = sent + max(status.check_in_s, 0.004) + 0.001 if waiting else NEVER_S
 
     def report(self, step: str, why: str = "") -> None:
-        """Report an event of this lease, such as a failed renewal, to the user's hooks."""
+        """Report an event of this lease to the user's monitoring hooks.
+
+        ``step`` names the event, such as "renewed" or "lost". ``why`` is an optional reason, such as an error message.
+        """
         if self.life is not None:
             self.life.step(step, self.turnstile, self.claim, self.token, why)
 
@@ -160,7 +173,11 @@ class ClaimState:
 
     @property
     def needs_tombstone(self) -> bool:
-        """Whether the server has to remember that this lease was released, in case a delayed request still arrives."""
+        """Whether the server must keep a record of this lease's release.
+
+        That is necessary if a request to acquire or renew the lease may still be in flight. Arriving after the release,
+        that request could otherwise take the lock again.
+        """
         return self.unknown or self.renewing
 
     @property

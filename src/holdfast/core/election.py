@@ -1,8 +1,8 @@
-"""Elections: a turnstile of capacity 1 decides who leads, and a cell of the same address describes the leader.
+"""Leader election, built on an exclusive lock: the process that holds the lock is the leader.
 
-Only the turnstile decides who leads. Before a new leader begins to lead, it writes a record into the cell under its
-token. The record counts only while the claim of its writer is admitted. So no former leader is ever shown as the
-present one.
+Before a new leader starts work, it stores a record about itself on the server, tagged with its fencing token. The
+record only describes the leader; the lock alone decides who leads. Readers ignore the record unless its writer still
+holds the lock, so a former leader is never shown as the current one.
 """
 
 from __future__ import annotations
@@ -64,7 +64,10 @@ class Leader:
 
 
 class Predecessor(NamedTuple):
-    """The leader before the present one. ``resigned`` is False if its leadership ended in another way."""
+    """The previous leader of an election.
+
+    ``resigned`` is True if it stepped down voluntarily, and False if, for example, it crashed or lost its lease.
+    """
 
     owner: str
     resigned: bool
@@ -89,9 +92,10 @@ def election_turnstile(engine: Capabilities, name: str) -> Turnstile:
 
 
 def rules(engine: Capabilities, name: str, ttl_s: float | None, on_unsure: OnUnsure) -> ElectionRules:
-    """Validate the arguments for the leader election ``name``, and return them as an `ElectionRules` object.
+    """Validate the settings of the leader election ``name``, and return them as an `ElectionRules` object.
 
-    Raises `Misuse` for an invalid argument, and `Unsupported` if the engine does not support elections.
+    ``on_unsure`` says whether a leader stops leading as soon as a renewal of its lease fails. Raises `Misuse` for an
+    invalid setting, and `Unsupported` if the backend ``engine`` does not support elections.
     """
     cells.check_cell(engine, name)
     if on_unsure not in get_args(OnUnsure):
@@ -128,7 +132,8 @@ class Candidacy:
         admitted_at = session.runtime.wall()
         if await is_another_named(session, claim_state.turnstile, deadline):
             raise _AnotherIsNamed(
-                "this candidate gave up its turn to lead, because another candidate was requested as the next leader"
+                "this candidate gave up its turn to lead, because a hand_over() call has chosen another "
+                "candidate as the next leader"
             )
         try:
             self._opening = await cells.open_cell(session, claim_state.turnstile.address, claim_state, deadline)
@@ -151,10 +156,10 @@ class Candidacy:
             ) from None
 
     def note(self, step: str, state: str, at: float) -> None:
-        """Record this leader's progress, to be published with its next status update.
+        """Record the progress of an election's leader, to be published with its next status update.
 
-        ``step`` describes something that the leader completed at the time ``at``, and ``state`` is its new
-        state. Either may be empty.
+        ``step`` is free text about something that the leader completed at the time ``at``. ``state`` is free text about
+        what it is doing now, such as "warming up". An empty text is ignored.
         """
         # This method may be called from any thread.
         if step and len(self._steps) < changes.KEPT:
@@ -162,16 +167,18 @@ class Candidacy:
         self._state = state[:NOTED_CHARACTERS] or self._state
 
     def _record_at(self, at: float, **changes: Any) -> bytes:
-        """Serialize the record that the leader of an election stores about itself, with the timestamp ``at`` and with
-        the fields in ``changes`` replaced.
+        """Return the status record that an election's leader publishes about itself, encoded as bytes.
+
+        ``at`` is the record's timestamp. Keyword arguments override fields of the record, such as ``payload``.
         """
         fields = {"at": at, "payload": self.payload, "state": self._state, **changes}
         return self._record.with_steps(self._steps)._replace(**fields).dump()
 
     async def update(self, session: Session, claim_state: ClaimState, payload: bytes | None) -> None:
-        """Publish new information about this leader.
+        """Publish the leader's current status, so that observers of the election can see it.
 
-        Calls must not overlap. Raises `LeaseLost` or `StaleToken` if this process no longer leads.
+        ``claim_state`` is the leader's lease. ``payload`` replaces the application data in the status, unless it is
+        None. Do not call this method concurrently. Raises `LeaseLost` or `StaleToken` if this process no longer leads.
         """
         if payload is None:
             payload = self.payload
@@ -205,7 +212,11 @@ class Candidacy:
 
 
 def candidate(session: Session, rules: ElectionRules, payload: bytes) -> ClaimState:
-    """Return a new candidate for an election, before it joins the queue of candidates."""
+    """Create the object that tracks this process's candidacy in an election. Nothing is sent to the server yet.
+
+    ``rules`` holds the election's settings. ``payload`` is application data that other processes
+    can read about the candidate.
+    """
     check_payload(payload)
     claim_state = session.new_claim_state(rules.turnstile, 1, rules.ttl_s, payload=payload)
     claim_state.ends_when_unsure = rules.on_unsure == "stop"
@@ -213,11 +224,12 @@ def candidate(session: Session, rules: ElectionRules, payload: bytes) -> ClaimSt
 
 
 async def campaign(session: Session, claim_state: ClaimState, term: Candidacy, timeout_s: float | None) -> bool:
-    """Wait until this process is elected leader, and return True. If that fails, leave the queue of candidates.
+    """Wait until this process is elected leader, and return True. On a timeout or an error, leave the
+    queue of candidates and raise.
 
-    Return False if this process stepped aside because a hand-over request names another candidate as the next leader.
-    The caller must then campaign again with a new claim (entry in the queue), because a delayed request to leave the
-    queue could still remove the old one.
+    Return False if this process gave up its turn because a `hand_over` call chose another candidate. To
+    campaign again, the caller must create a new ``claim_state``. The request that removes the old one from the
+    queue may still be in flight.
     """
     try:
         await leases.acquire(session, claim_state, term, timeout_s)
@@ -254,15 +266,20 @@ class LeadershipBase(LeaseBase):
         return self._term.predecessor
 
     def note(self, step: str = "", *, state: str = "") -> None:
-        """Record a ``step`` that this leader has just completed, or its new ``state``, as free text for
-        observers of the election.
+        """Record this leader's progress as free text, for processes that observe the election.
 
-        This does no I/O: the next `update` or `resign` publishes the texts. The first 20 steps appear in
-        `Election.history`, and the state in `Leader`. An empty text changes nothing. Raises `Misuse` for the state
-        "resigned", which only `resign` may set.
+        ``step`` describes something that the leader has just completed. The first 20 steps appear in
+        `Election.history`. The keyword argument ``state`` describes what the leader is doing now, and observers see it
+        as `Leader.state`. An empty string changes nothing.
+
+        This method does no I/O: the next `update` or `resign` publishes what was recorded. Raises `Misuse` for the
+        state "resigned", which only `resign` may set.
         """
         if state == RESIGNED:
-            raise Misuse(f"the leader's state {RESIGNED!r} is reserved for resign(); pass a different state to note()")
+            raise Misuse(
+                f"a leader cannot call note(state={RESIGNED!r}), because that state is reserved for resign(); "
+                "pass a different state"
+            )
         self._term.note(step, state, self._session.runtime.wall())
 
 
@@ -270,7 +287,7 @@ class LeadershipBase(LeaseBase):
 
 
 async def leader(session: Session, rules: ElectionRules, timeout_s: float | None = None) -> Leader | None:
-    """Return the present leader of an election, or None if there is none."""
+    """Return the current leader of the election that ``rules`` describes, or None if it has no leader."""
     return (await read_state(session, rules.turnstile, deadline(session.runtime, timeout_s))).leader
 
 
@@ -300,8 +317,8 @@ async def _look(session: Session, turnstile: Turnstile) -> tuple[Leader | None, 
 class ElectionState(NamedTuple):
     """A snapshot of an election: its leader and the waiting candidates.
 
-    The leader and each candidate have a lease. ``first_end_s`` is the number of seconds until the earliest of these
-    leases expires, if it is not renewed.
+    Each of them has a lease that it must keep renewing. ``first_end_s`` says in how many seconds
+    the first lease could expire.
     """
 
     leader: Leader | None

@@ -1,4 +1,4 @@
-"""The requests and notifications between one client and its engine."""
+"""Sends a client's requests to the lock server, retries those that fail, and receives the server's notifications."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class EngineClient:
 
     def _refuse(self) -> NoReturn:
         self.refuse_fork()
-        raise Misuse("this client was closed: make a new one by connect()")
+        raise Misuse("this client was closed: call connect() to create a new one")
 
     # The following methods send requests to the server, and retry them if they fail.
 
@@ -82,10 +82,12 @@ class EngineClient:
         give_up_at: float = NEVER_S,
         tracker: OutcomeTracker | None = None,
     ) -> T:
-        """Call ``attempt``, which sends one request to the engine, until it succeeds, and return its result.
+        """Send a request to the server by calling ``attempt``, retry until it succeeds, and return the result.
 
-        ``operation`` names the request in error messages. ``tracker`` records whether an attempt got no reply. Raises
-        `Unavailable` if no attempt succeeds within ``patience_s`` seconds and before the time ``give_up_at``.
+        ``operation`` names the request in error messages. ``tracker`` records whether any attempt got no reply.
+
+        Raises `Unavailable` when time runs out. That is after the client's retry timeout (``self.patience_s``) or at
+        the deadline ``give_up_at``, whichever comes first.
         """
         started = self.runtime.now()
         try:
@@ -106,8 +108,11 @@ class EngineClient:
     ) -> T:
         """Retry a request that has just failed with ``error``, with exponential backoff, and return its result.
 
-        ``attempt`` sends the request once, and takes a timeout. Raises `Unavailable` at the time ``give_up_at``, or
-        ``patience_s`` seconds after ``started`` if that is earlier.
+        ``attempt`` takes a timeout and sends the request once. ``operation`` names the request in error messages.
+        ``tracker`` records whether any attempt got no reply.
+
+        Raises `Unavailable` when time runs out. That is ``self.patience_s`` seconds after ``started`` or at the
+        deadline ``give_up_at``, whichever comes first.
         """
         give_up_at = min(started + self.patience_s, give_up_at)
         attempts = 1
@@ -119,7 +124,9 @@ class EngineClient:
             if now >= give_up_at:
                 engine = self.engine.capabilities.engine
                 tried = f"tried {'once' if attempts == 1 else f'{attempts} times'} in {now - started:.1f} s"
-                raise Unavailable(f"{engine} did not serve the {operation} request ({tried}): {error}") from error
+                raise Unavailable(
+                    f"the {operation} request to {engine} failed (the client {tried}): {error}"
+                ) from error
             pause_s = min(1.0, 0.01 * 2**attempts) * (0.5 + self.runtime.random() / 2)
             await self.runtime.sleep(min(pause_s, give_up_at - now))
             attempts += 1
@@ -130,13 +137,14 @@ class EngineClient:
 
     async def call_many(self, requests: Sequence[Request[T]], give_up_at: float = NEVER_S) -> list[T]:
         """Send many requests to the server in large batches, and return the replies in the same order."""
-        # A request that fails in its batch is repeated alone. Raises an error if one still fails.
+        # If a request in a batch fails, it is retried individually. If the retries fail too, this
+        # method raises their error.
         self.refuse_fork()
         results: list[T] = []
         for start in range(0, len(requests), REQUESTS_AT_ONCE):
             batch = requests[start : start + REQUESTS_AT_ONCE]
-            # Give this batch at most half of the time until the deadline, so that there is time
-            # left to retry failed requests.
+            # Use at most half of the remaining time for this batch. The other half is left
+            # for retrying failed requests.
             timeout_s = max(LEAST_TRY_S, min(self.patience_s, (give_up_at - self.runtime.now()) / 2))
             replies = await self.runtime.call_many(batch, timeout_s)
             for request, reply in zip(batch, replies, strict=True):
@@ -163,8 +171,8 @@ class EngineClient:
 
     async def watch(self, turnstile: Turnstile, mailbox: Mailbox) -> None:
         """Start to notify this client whenever another client joins or leaves the queue of a lock."""
-        # The lock's queue must have been created with `announces=True`, which makes the engine report such
-        # changes. Raises `Unavailable`.
+        # The server sends these notifications only if `turnstile.announces` is true. This method raises `Unavailable`
+        # if the server cannot be reached.
         await self.listen()
         with self.mutex:
             self.watchers.setdefault(turnstile.address, {})[id(mailbox)] = mailbox
@@ -211,14 +219,17 @@ class EngineClient:
                 claim_state.mailbox.post(signal)
 
     def resync(self) -> None:
-        """Check the state of all locks of this client, because notifications may have been missed."""
+        """Catch up after notifications from the server may have been lost.
+
+        This makes pending lock requests ask the server for their status, and makes watchers read their data again.
+        """
         now = self.renewer.signals_missed_at = self.runtime.now()
         for claim_state in list(self.claim_states.values()):
             if not claim_state.admitted and claim_state.deadline < NEVER_S:
                 claim_state.check_at = now
             elif claim_state.observer is not None:
-                # A notification that other clients are waiting for this lock may have been missed. Renew the lease now,
-                # because the reply to a renewal also carries that information.
+                # The client may have missed the news that others want this lock. The reply to a renewal also reports
+                # that, so renew the lease now.
                 claim_state.due = min(claim_state.due, now)
             else:
                 continue

@@ -11,7 +11,8 @@ async def remove_claim(session: Session, turnstile: Turnstile, claim_id: str) ->
 
     Raises `Unavailable` if the engine does not answer.
     """
-    # The first `leave` request removes the client from the queue. The second one stores a tombstone (a record of the
-    # removal), which tells that client that it has lost its place.
+    # Send two requests, in this order. The first deletes the evicted client's queue entry. The second leaves a
+    # tombstone, so that a delayed request cannot bring the entry back. With a single request, the evicted client could
+    # think that it had released the lock itself.
     for tombstone in (False, True):
         await session.call(session.engine.leave(turnstile, claim_id, tombstone))

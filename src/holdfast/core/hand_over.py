@@ -1,11 +1,12 @@
-"""Handing over the lead of an election on request.
+"""Graceful change of leader: any process can ask the leader of an election to resign.
 
-Whoever wants another leader puts a request into a queue of its own, where the leader sees it. The request names the
-present leader, so that the next one ignores it. The leader stops its work and resigns, and only then the next candidate
-is elected. So a hand-over never has two leaders, in contrast to an eviction.
+The process stores its request in a separate queue on the server, which the leader watches. The request names the
+current leader, so later leaders ignore it. The leader stops its work and resigns before the next candidate is elected.
+So there are never two leaders at once, as there can be when a leader is removed by force.
 
-If the request names the next leader, each candidate before that one goes to the end of the queue when its turn comes.
-The process that asks must not remove these candidates itself: one of them may have begun to lead since it looked.
+A request may also name a successor. Each candidate ahead of the successor then moves to the back of the election's
+queue when its turn comes. The requesting process must not remove those candidates itself, because one of them may have
+become the leader in the meantime.
 """
 
 from __future__ import annotations
@@ -37,16 +38,17 @@ BEGINNING_S = 0.01
 
 
 class HandOverRequest(NamedTuple):
-    """A request to the leader of an election to resign, so that another process can lead.
+    """A request that asks the leader of an election to resign, so that another process can lead.
 
-    ``owner`` is the process that asks. The leader should not campaign again for ``stay_out_s`` seconds.
+    ``owner`` is the name of the process that sent the request. After resigning, the leader should wait ``stay_out_s``
+    seconds before it campaigns again.
     """
 
     owner: str
     stay_out_s: float
 
 
-# The following code runs in the current leader, and receives requests to resign.
+# The code below is the leader's side: it listens for requests to resign.
 
 
 def call_on_request(session: Session, claim_state: ClaimState, callback: Callable[[HandOverRequest], Any]) -> None:
@@ -57,9 +59,10 @@ def call_on_request(session: Session, claim_state: ClaimState, callback: Callabl
 
 
 class _WatchEnder:
-    """An adapter that stops ``watch`` as soon as it receives any notification.
+    """A listener that stops a `Watch` when a lease ends.
 
-    A leader uses it so that, when its lease ends, it stops watching for requests to resign.
+    An election's leader registers one on its lease, so that it stops watching for requests to
+    resign once it no longer leads.
     """
 
     def __init__(self, watch: Watch[Any]) -> None:
@@ -119,7 +122,7 @@ async def hand_over(
     """
     if to is not None and not to:
         raise Misuse(
-            "the argument to must name a candidate: give its host, or host:pid as Election.candidates() shows it"
+            "the argument 'to' must name a candidate: give its host, or host:pid as Election.candidates() shows it"
         )
     if not 0 <= stay_out_s < math.inf:
         raise Misuse(f"stay_out_s must be 0 seconds or more and finite, not {shown(stay_out_s)}")
@@ -161,9 +164,10 @@ class _Asking:
         self._request: ClaimState | None = None
 
     async def wait(self, until: float) -> Leader:
-        """Ask the leader to resign as soon as another candidate is ready to take over, then wait for the new leader.
+        """Carry out the change of leader, and return the new leader.
 
-        Returns the new leader. Raises `AcquireTimeout` if there is none by the time ``until``.
+        First wait until a suitable successor is among the candidates. Then ask the current leader to resign, and wait
+        for the successor to take over. Raises `AcquireTimeout` if that has not happened by the deadline ``until``.
         """
         watch = Watch(self._session, self._rules.turnstile, self._look)
         seen: _QueueState | None = None
@@ -202,12 +206,12 @@ class _Asking:
         return not self._is_former(leader) if self._to is None else is_named(self._to, leader.owner)
 
     def _is_former(self, leader: Leader) -> bool:
-        """Return whether ``leader`` is the same process that was leading when this hand-over began. It may have
-        resigned and been elected again since.
+        """Return whether ``leader`` is the process that the caller originally wanted to replace as leader.
+
+        That process may have resigned and been elected again since.
         """
-        # Comparing `owner` names is not enough, because several candidates, such as the threads of one process, can
-        # have the same name. So also check that this leader is not one of `_rivals`, the candidates that were queued
-        # behind the original leader.
+        # Equal `owner` names do not prove that it is the same candidate: threads of one process share a name. `_rivals`
+        # holds the candidates that were waiting while the former leader still led, so none of them can be that leader.
         return self._former is not None and leader.owner == self._former.owner and leader.id not in self._rivals
 
     def _can_follow(self, seen: _QueueState) -> bool:
@@ -220,20 +224,19 @@ class _Asking:
         leader, waiting, end_s = await election.read_state(self._session, self._rules.turnstile)
         began = leader is not None and leader.since is not None
         if leader is not None and not began:
-            # The new leader has not yet recorded the start of its term. No notification is sent when
-            # it does, so poll again soon.
+            # A new leader has been elected, but has not yet announced on the server that it has started. The hand-over
+            # is complete only then. That announcement triggers no notification, so poll again soon.
             end_s = min(end_s, BEGINNING_S)
-        # A request that the leader resign is stored with a TTL, so it can expire, for example during a server outage.
-        # In that case, forget that it was made, so that it is sent again.
+        # Our request for a new leader has a TTL, and can expire during a server outage. If it has, act as if we had
+        # never asked, so that it is sent again.
         asked = "" if self._request is None or self._request.ended else self._asked
         return _QueueState(leader, began, {claim.id: claim.owner for claim in waiting}, asked), end_s
 
     async def _ask(self, leader: Leader) -> None:
         await self.withdraw()
         session = self._session
-        # `stay_out_s` is how long a leader must wait after resigning before it campaigns again. It applies only to the
-        # leader that was first asked to resign, and not to a candidate that was elected afterwards because the
-        # requested successor was not ready.
+        # Only the leader that we set out to replace must wait `stay_out_s` seconds before it campaigns again. Another
+        # candidate that happens to be elected in between is asked to resign too, but need not wait.
         stay_out_s = self._stay_out_s if self._is_former(leader) else 0.0
         payload = StoredRequest(session.owner, leader.id, self._to, stay_out_s).dump()
         self._request = group.new_member(session, self._requests, payload, None)

@@ -1,6 +1,7 @@
-"""Requests to hand over the lead of an election: how they are stored, and what they mean for leaders and candidates.
+"""Defines how a request for an election's leader to resign is stored, and how leaders and candidates read it.
 
-A request is the payload of a claim in a queue of its own, so it ends with the lease of the process that asks.
+Each election has a separate queue on the server for these requests. A request is an entry in that queue, held by a
+lease of the requesting process. So the request disappears when that lease ends.
 """
 
 from __future__ import annotations
@@ -16,10 +17,10 @@ from .session import Session
 
 
 class StoredRequest(NamedTuple):
-    """A request that the leader of an election resign in favour of another candidate, as stored on the engine.
+    """The stored form of a request that asks an election's leader to resign.
 
-    ``owner`` is the process that made the request, and ``leader`` is the id of the leader that should resign. ``to``
-    names the candidate that should lead next, or is None if any may.
+    ``owner`` is the process that sent the request. ``leader`` is the id of the leader that should resign. ``to`` names
+    the candidate that should lead next, or is None if any candidate may.
     """
 
     owner: str
@@ -37,10 +38,9 @@ class StoredRequest(NamedTuple):
 
 
 def requests_turnstile(engine: Capabilities, elected: Turnstile) -> Turnstile:
-    """Return the turnstile (a named queue on the engine) that holds requests for the leader of the
-    election ``elected`` to resign.
+    """Return the queue in which processes store their requests for a leader to resign.
 
-    Raises `Unsupported` if the engine does not support such requests.
+    ``elected`` identifies the election. Raises `Unsupported` if the backend ``engine`` does not support such requests.
     """
     if not engine.groups:
         raise Unsupported(
@@ -63,11 +63,11 @@ async def read_requests(session: Session, elected: Turnstile, give_up_at: float 
 
 
 async def is_another_named(session: Session, elected: Turnstile, give_up_at: float) -> bool:
-    """Return whether someone has asked for a different waiting candidate to become the next leader of the election
-    ``elected``. If so, this process must not lead.
+    """Return whether this process must give up its turn to lead, because another waiting
+    candidate was chosen as successor.
 
-    If several such hand-over requests name different candidates, the oldest request wins, so that two candidates
-    never wait for each other.
+    ``elected`` identifies the election. A successor is chosen with ``hand_over(to=...)``. If several such requests name
+    different candidates, the oldest one wins, so that two candidates never wait for each other.
     """
     if not session.engine.capabilities.groups:
         return False

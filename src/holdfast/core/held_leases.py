@@ -1,7 +1,7 @@
-"""Which thread or task holds which leases. Lock objects may be shared between threads, and store nothing themselves.
+"""Records which locks each thread or task holds. Lock objects cannot store this, because threads may share them.
 
-A lease that `acquire` returned is held until it is released or lost, or until its client is closed. It is not released
-because the lease object is garbage-collected, or because its thread or task ends.
+A lease returned by `acquire` stays held until it is released or lost, or until its client is closed. It stays held even
+if the lease object is garbage-collected, or if its thread or task ends.
 """
 
 from __future__ import annotations
@@ -47,8 +47,8 @@ class UnscopedAcquisition(Acquisition):
         self.claim_state = lease._claim_state
 
     def post(self, signal: Signal) -> None:
-        """Handle a notification about this lock: if its lease has ended, remove it from the record of locks that the
-        acquiring thread or task holds.
+        """Stop counting the lock as held if its lease has ended. This is called for each
+        notification about the lease.
         """
         if self.claim_state.ended:
             self.holder.forget(self)
@@ -62,14 +62,14 @@ class LeaseHolder:
     def __init__(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
         # Maps a lock's key to the unreleased acquisitions of that lock, oldest first.
         self.held: dict[str, list[Acquisition]] = {}
-        # Records how this thread or task stopped holding each lock, by the lock's key. The value is None if the lock
-        # was released, or the lease if it was lost.
+        # Maps a lock's key to the outcome of a lease that has ended. A lost lease is stored itself, and a
+        # released lease is stored as None.
         self.ended: dict[str, Any] = {}
         self.is_gone = False
-        # If an asyncio task holds the locks, this is a weak reference to its task-local storage, which shows whether
-        # the task has ended. It is None for a thread.
+        # For an asyncio task, this is a weak reference to the task-local storage, whose `has_ended()` method says
+        # whether the task has finished. For a thread, it stays None.
         self.local_values: weakref.ref[Any] | None = None
-        self._mutex = mutex  # The mutex is needed because other threads may also change this object.
+        self._mutex = mutex  # Other threads change this object too, for example when they notice that a lease was lost.
         # `everyone` is the client's set of all `LeaseHolder` objects: one for each thread or task that holds leases,
         # even if that thread or task has since ended.
         self._everyone = everyone
@@ -84,11 +84,10 @@ class LeaseHolder:
         return local_values is None or bool(local_values.has_ended())
 
     def move(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
-        """Adapt this record of one thread's or task's locks after a fork. In the child process, that thread or task
-        counts as ended, because it belongs to the parent.
+        """Carry this record of a thread's or task's locks over into a forked child process.
 
-        The record uses the child's ``mutex`` from now on, and is added to ``everyone``, the
-        child's set of all such records.
+        The child needs the record to exit ``with`` blocks that the parent entered. ``mutex`` is the child's mutex, and
+        ``everyone`` is the child's set of all such records.
         """
         # The thread or task that holds these locks runs only in the parent process, so mark it
         # as gone in the forked child.
@@ -128,19 +127,21 @@ class LeaseHolder:
 
         If ``block`` is a lock object, look instead for the acquisition made by a ``with`` statement on that object.
         """
-        # If `block` is given, it is a lock object, and the result is the acquisition made by `with block:`.
         for acquisition in reversed(self.held.get(key, ())):
             if acquisition.lease is not None if block is None else acquisition.block is block:
                 return acquisition
         return None
 
     def take_out(self, key: str, block: object) -> tuple[Any, bool]:
-        """Remove the latest acquisition of the lock ``key`` from the record of locks that this thread or task holds.
-        This does not release the lock on the server.
+        """Remove one acquisition of the lock ``key`` from this thread's or task's records.
+        Nothing is sent to the server.
+
+        When a ``with`` statement ends, ``block`` is its lock object, and that statement's acquisition is removed. If
+        ``block`` is None, the most recent acquisition is removed.
+
+        Return ``(lease, must_release)``. ``must_release`` is False if, for example, an outer acquisition of a reentrant
+        lock still uses the lease. Raises KeyError if there is no such acquisition.
         """
-        # `block` is None, or the lock object whose `with` block is ending. In the second case, remove the
-        # acquisition that this block made. Returns the lease, and whether the caller must release it. Raises
-        # KeyError if there is no such acquisition.
         with self._mutex:
             if block is None and key not in self.held:
                 lost = self.ended.pop(key)
@@ -180,7 +181,9 @@ class LeaseHolder:
 
 
 class AbandonedLeaseWatch:
-    """Warns when other clients wait for a lock whose thread or task has ended without releasing it."""
+    """An observer of a lock whose holder, a thread or task, ended without releasing it. It logs a warning if other
+    clients wait for the lock.
+    """
 
     # The warning is logged once the other clients have waited for one full lease length (`ttl_s` seconds).
 
@@ -196,19 +199,21 @@ class AbandonedLeaseWatch:
         elif claim_state.deadline >= self._wanted_at + claim_state.claim.ttl_s:
             self._wanted_at = NEVER_S
             log.warning(
-                "others wait for %s, but the thread or task of this process that holds it has ended without "
-                "releasing it: release it with lease.release() or the lock's release()",
+                "others wait for %s, but its holder, a thread or task of this process, has ended without "
+                "releasing it: call release() on either the lease or the lock",
                 claim_state.turnstile.address,
             )
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Return whether to release a lock whose thread or task has ended without releasing it. This is always False,
-        because another thread may still rely on the lock.
+        """Return False: a lock is never released automatically just because the thread or task
+        that acquired it has ended.
+
+        That thread may have passed the lease to another thread, which still relies on it.
         """
         return False
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Handle the end of a lease by doing nothing, since this class only warns about locks that are still held."""
+        """Do nothing. Once a lease has ended it blocks no other client, so there is nothing to warn about."""
 
 
 class OwnerLifetime:
@@ -220,12 +225,13 @@ class OwnerLifetime:
         self._holder = holder
 
     def __del__(self) -> None:
-        # Python deletes this object when the thread or task that created it ends, so report that end here.
+        # Python deletes this object when its thread or task ends. Tell the `LeaseHolder`, which tracks the
+        # locks of that thread or task.
         self._holder.leave()
 
 
 class HeldLeases:
-    """The locks that each thread or task of a client holds."""
+    """A client's record of which locks are held by which thread or task."""
 
     # In the methods of this class, the argument `key` is a string that identifies a lock.
 
@@ -277,9 +283,10 @@ class HeldLeases:
         return [one.lease for one in held if one.lease is not None and one.lease.is_held and not one.lease._is_ending]
 
     def push(self, key: str, lease: Any, block: object = None) -> None:
-        """Record that the running thread or task has acquired the lock ``key``, and holds it with ``lease``."""
-        # If the lock was acquired by a `with` statement, `block` is the lock object used in that
-        # statement; otherwise it is None.
+        """Record that the running thread or task has acquired the lock ``key``, and holds it with ``lease``.
+
+        If a ``with`` statement acquired the lock, ``block`` is the lock object in that statement. Otherwise it is None.
+        """
         own = self._own()
         if block is not None and key not in own.held and not own.ended:
             # Only the current thread or task adds entries to its own `held` dict, so no mutex is needed.
@@ -287,9 +294,9 @@ class HeldLeases:
             return
         if own.ended:
             own.ended.pop(key, None)
-        # Record the acquisition without subscribing to the end of its lease; it stays recorded until `pop` is called.
-        # Leases of the class `Both` (two locks held together) always take this path, because they have no
-        # `_claim_state` to subscribe to.
+        # In two cases the record is not removed automatically when the lease ends. A `with` block needs its
+        # record until the block exits. And a pair of locks acquired through `Both` has no `_claim_state`
+        # that could report the end.
         if block is not None or not hasattr(lease, "_claim_state"):
             own.add(key, Acquisition(lease, block))
             return
@@ -297,8 +304,8 @@ class HeldLeases:
         own.add(key, new)
         new.claim_state.end_mailboxes.append(new)
         if new.claim_state.ended:
-            # `end_mailboxes` are notified when the lease ends, but it has already ended, so `new` may never be
-            # notified. Remove `new` from the held locks right away.
+            # The lease ended before we had registered to be told about its end. That notification may never come, so
+            # remove the record `new` ourselves.
             own.forget(new)
 
     def pop(self, key: str, block: object = None) -> tuple[Any, bool]:
@@ -315,8 +322,8 @@ class HeldLeases:
             return held[0].lease, True
         if block is None:
             if key not in own.held and key not in own.ended:
-                # The calling thread or task does not hold this lock. But it may release a lock whose holder has ended,
-                # so look for an ended thread or task that holds it.
+                # The caller does not hold this lock. But it is allowed to release a lock that a finished thread or task
+                # left behind, so look for one.
                 own = next((one for one in list(self._everyone) if one.top(key) and one.has_ended()), own)
         elif own.top(key, block) is None:
             # A generator can be resumed by any thread, so the ``with`` block being exited may have been entered in
@@ -325,8 +332,9 @@ class HeldLeases:
         return own.take_out(key, block)
 
     def to_inherit(self) -> list[LeaseHolder]:
-        """Return the records of held locks to pass on to a forked child process: that of the current thread, and any
-        that this process inherited from its own parent.
+        """Return the `LeaseHolder` objects, each a record of held locks, that a forked child process needs.
+
+        These are the current thread's record, plus any records that this process inherited from its own parent.
         """
         return [self._own(), *self._inherited]
 
@@ -334,8 +342,8 @@ class HeldLeases:
         """After a fork, record which locks the parent holds, so that the child can exit ``with``
         blocks that the parent entered.
         """
-        # `holders` lists the locks that each thread or task of the parent held at the fork. The parent
-        # continues to own these locks.
+        # Each item of `holders` is the record of one thread or task of the parent. The locks in these records
+        # still belong to the parent.
         self._inherited = holders
         for holder in holders:
             holder.move(self._mutex, self._everyone)

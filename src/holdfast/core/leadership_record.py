@@ -1,4 +1,4 @@
-"""The record that the leader of an election writes into the election's cell. Does no I/O."""
+"""The status record that the leader of an election stores on the server, and its encoding. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -18,12 +18,11 @@ RESIGNED = "resigned"
 class LeadershipRecord(NamedTuple):
     """What the leader of an election publishes about itself."""
 
-    # `since` is the time when the leader began to lead, and `at` the time when it last wrote this record. Both are in
-    # seconds since 1970.
-
     leader: str
     token: int
+    # When the leader began to lead, in seconds since 1970.
     since: float
+    # When the leader last wrote this record, in seconds since 1970.
     at: float
     payload: bytes = b""
     state: str = ""

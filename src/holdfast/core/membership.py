@@ -1,3 +1,3 @@
-"""`Participant` at its former place."""
+"""Re-exports the class `Participant`, so that imports from its old module still work."""
 
 from .partitions.membership import Participant as Participant

@@ -1,7 +1,7 @@
-"""Rate limits over many machines: at most so many calls in any period of time.
+"""Rate limits that are shared by many machines, such as at most 100 calls in any 60 seconds.
 
-Each call takes a permit of a semaphore, and nobody releases it: it expires when the period is over. So the limit also
-holds after a crash, and no clocks are compared.
+A rate limit is a semaphore with one permit for each allowed call. Each call takes a permit and never releases it. The
+permit expires one period later, even if the caller has crashed. No machine has to compare its clock with another's.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ class RateLimitRules:
 
 def rules(engine: Capabilities, name: str, calls: int, per_s: float) -> RateLimitRules:
     """Validate the settings of a rate limit, and return them."""
-    # Raises `Misuse` for an invalid setting. The rate limit counts each call by holding a semaphore permit for the
-    # whole period, so this raises `Unsupported` if the engine frees a client's permits when it disconnects.
+    # Each call is counted by a semaphore permit, which must stay taken until it expires. That rules out backends that
+    # free a client's permits when it disconnects.
     if not engine.weighted or engine.ttl_s is not None or engine.tied:
         raise Unsupported(
-            f"the {engine.engine} engine has no rate limits, because they need permits that stay taken after "
-            "their client has disconnected; use another engine for rate limits"
+            f"the {engine.engine} engine has no rate limits, because it would forget a client's calls when "
+            "that client disconnects; use another engine for rate limits"
         )
     if not isinstance(calls, int) or not 1 <= calls < UNBOUNDED:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(
@@ -48,7 +48,10 @@ def _new_permit(session: Session, rules: RateLimitRules) -> ClaimState:
 
 
 async def wait(session: Session, rules: RateLimitRules, timeout_s: float | None) -> None:
-    """Wait until the rate limit allows one more call. Raises `AcquireTimeout` after ``timeout_s`` seconds."""
+    """Wait until a rate limit allows one more call. Raises `AcquireTimeout` after ``timeout_s`` seconds.
+
+    ``session`` is the connected client. ``rules`` has the limit's name, number of calls and period.
+    """
     give_up_at = deadline(session.runtime, timeout_s)
     while True:
         permit = _new_permit(session, rules)
@@ -66,11 +69,11 @@ async def take(session: Session, rules: RateLimitRules) -> bool:
 
 
 async def _keep(session: Session, permit: ClaimState) -> bool:
-    """Leave a rate limiter's ``permit`` taken on the server, so that it expires by itself one
+    """Stop renewing a rate limiter's ``permit`` without releasing it. The permit then expires one
     rate-limit period from now.
 
-    Return False if the permit has already expired. That happens if this process was paused, or the server did not
-    answer, for longer than the period.
+    Return False if it has already expired. That happens if this process was paused, or the server did not answer,
+    for longer than the period.
     """
     try:
         await leases.detach(session, permit)

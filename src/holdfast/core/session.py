@@ -1,4 +1,4 @@
-"""The claims of one client, from their first request to their release."""
+"""Manages the locks of one connected client: sends its requests to acquire, renew and release them."""
 
 from __future__ import annotations
 
@@ -60,8 +60,10 @@ class Session(EngineClient):
         payload: bytes = b"",
         mailbox: Mailbox | None = None,
     ) -> ClaimState:
-        """Create the object that tracks one attempt to acquire the lock ``turnstile``. Nothing
-        is sent to the server yet.
+        """Create the object that tracks one attempt to acquire a lock. Nothing is sent to the server yet.
+
+        ``turnstile`` identifies the lock. ``payload`` is data to store with the request. ``mailbox`` receives
+        notifications about the request.
         """
         # Notifications about this lock request, such as that it was granted, are queued in `mailbox`. By
         # default, a new mailbox is created.
@@ -81,8 +83,9 @@ class Session(EngineClient):
         claim_state.handle = weakref.ref(handle, lambda _: self.renewer.orphan(claim_state))
 
     def new_life(self) -> LeaseLife | None:
-        """Create the `LeaseLife` that passes the events of one lease, such as its acquisition and release, to the
-        user's hooks. Return None if the client has no hooks.
+        """Create a dispatcher that reports one lease's events, such as acquisition and release, to the user's hooks.
+
+        Return None if the client has no hooks.
         """
         return LeaseLife(self.hooks, self.engine.capabilities.engine, self.runtime.now) if self.hooks else None
 
@@ -141,12 +144,13 @@ class Session(EngineClient):
         return await self._entered(claim_state, sent, status, nowait, give_up_at)
 
     async def _prepare(self, give_up_at: float) -> None:
-        """Get ready to acquire a lock: wait until overdue lease renewals have caught up, and subscribe if necessary.
+        """Wait until this client is ready to acquire another lock.
 
-        A client that is behind with renewing its leases may not acquire more locks. Some engines also require it to
-        subscribe to notifications first.
+        It must first renew any leases whose renewal is overdue. On some backends, it must also subscribe to
+        the server's notifications.
         """
-        # Raises `Misuse` if the client was closed, and `Unavailable` if its renewals stay late for too long.
+        # Raises `Misuse` if the client is closed, and `Unavailable` if it cannot catch up on
+        # renewing its leases in time.
         self.refuse_closed()
         if self.renewer.behind:
             behind_until = min(self.runtime.now() + self.patience_s, give_up_at)
@@ -172,8 +176,8 @@ class Session(EngineClient):
             claim_state.claim = claim_state.claim._replace(id=self.new_id())
             return await self.enter(claim_state, nowait, give_up_at)
         if not claim_state.unknown:
-            # The lock was not granted, and every attempt got a reply, so no delayed request can still add this client
-            # to the queue. Mark the request as never sent, so that no release is sent for it.
+            # The server refused the lock and answered every attempt. So this request is not in the lock's queue, and
+            # cannot arrive there late. Clear `first_sent` to record that there is nothing to release.
             claim_state.first_sent = None
         return status
 
@@ -200,8 +204,7 @@ class Session(EngineClient):
 
     async def renew_one(self, claim_state: ClaimState, give_up_at: float = NEVER_S) -> ClaimStatus:
         """Renew one lease, and return its status. Raises `Unavailable` if the server does not answer."""
-        # The status is GONE if the engine has removed the lease, or the client's place in the lock's
-        # queue if it was still waiting.
+        # The returned status is GONE if the server no longer has this client as a holder or waiter of the lock.
         self.refuse_closed()
         sent = self.runtime.now()
         (request,) = self.engine.renew([(claim_state.turnstile, claim_state.claim)])
@@ -248,10 +251,10 @@ class Session(EngineClient):
             self.renewer.end_as_lost(claim_state, "it ended before its owner knew that it was admitted")
 
     async def release(self, claim_state: ClaimState) -> None:
-        """Release a lease. Raises `LeaseLost` if the lease was lost before.
+        """Release a lease. Raises `LeaseLost` if the lease was already lost.
 
-        If the engine cannot be reached, this returns without an error, because the lease protected the caller's work
-        until now. The release is then repeated in the background.
+        An unreachable server is not an error here: the lease was still valid, so the caller's work was safe. The
+        release is then retried in the background.
         """
         if self._receives_replies():
             self.renewer.release_unused(claim_state)
@@ -280,7 +283,7 @@ class Session(EngineClient):
         if now >= claim_state.deadline and claim_state.is_over(now):
             renewer.end_as_lost(claim_state, "it expired")
             raise LeaseLost(lost_message(claim_state))
-        # The caller has stopped relying on the lease, so mark it as released even before the engine is told.
+        # The caller has stopped relying on the lease, so mark it as released even before the server is told.
         claim_state.ended = "released"
         request = self.engine.leave(claim_state.turnstile, claim_state.claim.id, claim_state.needs_tombstone)
         try:
@@ -330,7 +333,11 @@ class Session(EngineClient):
                 self.renewer.confirm_release(claim_state)
 
     async def undo(self, claim_state: ClaimState, patience_s: float = CLEANUP_S) -> None:
-        """Release a lock after an attempt to acquire it that failed or was interrupted."""
+        """Withdraw a lock request after acquiring the lock failed or was interrupted.
+
+        The server may still have queued or granted the request, so it is told to release it. ``patience_s`` is how many
+        seconds to spend retrying that release.
+        """
         # The release request is sent at least once, and retried for up to `patience_s` seconds. Any further
         # retries happen in the background.
         try:

@@ -1,20 +1,23 @@
-"""The rule of admission, as pure functions. Each engine implements the same rule in its own language.
+"""The rule that decides which requests in a lock's queue get the lock, as pure functions.
 
-    A claim is admitted when the weight of every live claim ahead of it, plus its own, fits the capacity.
+Each backend implements the same rule in its own language. A lock has a number of permits, its *capacity*. Each request
+asks for some of them, its *weight*. The rule is:
 
-Weights are never negative, so the admitted claims are always the first ones in the order of their tokens. An admitted
-claim stays admitted until it leaves, is evicted or expires.
+    A request is granted when its weight, plus that of all live requests ahead of it, fits the capacity.
 
-All claims of a turnstile come with the same capacity, or are refused. Only a semaphore may change its size while it is
-in use: during a rolling deployment, some processes use the old size and some the new one. There, the rule judges each
-claim by the capacity that the claim itself came with, and no claim is admitted before those ahead of it. Therefore
+The queue is ordered by fencing token. Weights are never negative, so the holders are always at its front. A holder
+keeps the lock until it releases it, is evicted or its lease expires.
 
-* the queue keeps its order: a claim with a larger capacity does not pass a waiting claim with a smaller one;
-* an admitted claim stays admitted, because the weight ahead of it can only fall;
-* the holders never weigh more than the largest capacity in use, because the last of them was admitted by its own.
+All requests for a lock must state the same capacity, or they are refused. Only a semaphore may be resized while in use:
+during a rolling deployment, some processes use the old size and some the new one. Each request is then judged by the
+capacity that it states itself, and is never granted before those ahead of it. Therefore:
 
-The alternative is one capacity for the whole queue, which each new claim sets. But etcd and ZooKeeper derive the
-admitted claims from the queue alone. There, a smaller capacity would turn holders into waiting claims.
+* The queue keeps its order. A request with a larger capacity does not overtake a waiting one with a smaller capacity.
+* A holder remains a holder, because the weight ahead of it can only fall.
+* The holders' total weight never exceeds the largest capacity in use. It had to fit the last holder's capacity.
+
+Letting each new request set the capacity of the whole queue would not work. On etcd and ZooKeeper, the holders are
+computed from the queue alone. A smaller capacity would turn holders back into waiters there.
 """
 
 from __future__ import annotations
@@ -26,7 +29,10 @@ from ..model import Turnstile
 
 
 def admitted(claims: Iterable[tuple[int, int]]) -> int:
-    """Return how many clients, from the front of a queue, can hold the lock together."""
+    """Return how many clients at the front of a lock's queue can hold the lock together.
+
+    ``claims`` is the queue, with one item for each client.
+    """
     # `claims` contains a (weight, capacity) pair for each client: how many permits it asks for, and how many permits
     # the lock has in total according to that client.
     count = load = 0
@@ -39,11 +45,12 @@ def admitted(claims: Iterable[tuple[int, int]]) -> int:
 
 
 def blockers(ahead: Iterable[int], weight: int, capacity: int) -> list[int]:
-    """Return which of the clients ahead in a lock's queue keep a waiting client from getting the lock. The client needs
-    ``weight`` of the lock's ``capacity`` permits.
+    """Return the clients that block a waiting client in a lock's queue, as indexes into ``ahead``.
+
+    The lock has ``capacity`` permits, and the waiting client needs ``weight`` of them. ``ahead`` lists how
+    many permits each client ahead of it has asked for, nearest first. The result is empty if the waiting
+    client can get the lock now.
     """
-    # `ahead` lists how many permits each of the clients ahead has asked for, starting with the nearest client. The
-    # result is a list of indexes into `ahead`. It is empty if the waiting client can get the lock now.
     excess = weight - capacity - 1
     nearest: list[tuple[int, int]] = []
     for index, other in enumerate(ahead):
@@ -77,7 +84,8 @@ def other_capacity(turnstile: Turnstile, stored: int) -> Misuse:
     """
     return Misuse(
         f"{turnstile.address} is in use with capacity {stored}, and this call asked for {turnstile.capacity}: "
-        "use the same capacity everywhere, or wait until nobody uses the name"
+        "use the same capacity (number of permits) in every client, or wait until nobody holds or waits for "
+        "this lock"
     )
 
 

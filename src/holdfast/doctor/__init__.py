@@ -1,7 +1,7 @@
-"""`holdfast doctor`: check whether an engine and this machine are fit for locks, without changing anything.
+"""`holdfast doctor`: checks whether a backend, such as Redis or etcd, and this machine are fit for locks.
 
-Each engine's ``health.py`` reads the settings of its servers. The modules of this package, one for each engine, judge
-them without any I/O.
+It changes nothing. Each backend has a ``health.py`` that reads the settings of its servers. This package has one module
+per backend, which evaluates those settings without any I/O.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ Each module has a function ``judge``. It also has ``server_pause_s`` and ``failo
 
 @dataclass(frozen=True, slots=True)
 class DoctorReport:
-    """The result of checking lock servers and this machine: problems and notes, the worst first, and measurements."""
+    """The result of checking whether the servers and this machine are fit for locks.
+
+    It contains the measurements, and a list of problems and notes with the worst first.
+    """
 
     facts: EngineFacts
     machine: Machine
@@ -53,11 +56,13 @@ def examine(
     measure_s: float = MEASURE_S,
     watch_s: float = WATCH_S,
 ) -> DoctorReport:
-    """Check whether the servers of a lock engine, and this machine, are fit for locks, and return a report.
+    """Check whether the servers of the backend ``engine``, and this machine, are fit for locks. Return a report.
 
     ``ttl_s`` is the length of the leases that you use; the default is the one in the URL, or 15 s. ``timeout_s`` limits
-    the wait for each reply. Round trips are measured for ``measure_s`` seconds, and pauses of this process for
-    ``watch_s`` seconds. Raises `Unavailable`, `Misuse` or `Unsupported` if the engine cannot be reached or used.
+    the wait for each reply. ``measure_s`` is how many seconds to spend measuring round trips. ``watch_s`` is how many
+    seconds to spend measuring how long this process gets stalled.
+
+    Raises `Unavailable`, `Misuse` or `Unsupported` if the backend cannot be reached or used.
     """
     facts = read_facts(engine, timeout_s=timeout_s, measure_s=measure_s)
     machine = machines.examine(watch_s)

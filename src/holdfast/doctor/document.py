@@ -1,4 +1,4 @@
-"""Check whether a store of documents, such as a MySQL, is safe for locks."""
+"""Checks whether a database in which holdfast stores its locks as JSON, such as MySQL, is safely configured."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ from .findings import Finding, fine, note, of_nodes, risky, unsafe
 
 
 def judge(facts: EngineFacts) -> list[Finding]:
-    """Return the findings of ``holdfast doctor`` on whether the settings of a document store, such as
-    MySQL, are safe for locks.
+    """Check whether a database in which holdfast stores its locks as JSON, such as MySQL, is safely configured.
+
+    Return the findings for ``holdfast doctor``.
     """
     return of_nodes(facts.nodes, clock, commits, primary)
 

@@ -49,7 +49,9 @@ def judge(facts: EngineFacts) -> list[Finding]:
 
 
 def cluster(members: list[NodeFacts]) -> list[Finding]:
-    """Check how many members of an etcd cluster may fail. Also check whether the URL names all of them."""
+    """Return findings on how many server failures an etcd cluster can survive, and on whether the
+    URL lists all its servers.
+    """
     check = "cluster"
     readable = [node for node in members if not node.trouble]
     if len({node.says["cluster"] for node in readable if "cluster" in node.says}) > 1:

@@ -41,14 +41,17 @@ def unsafe(check: str, what: str, why: str, fix: str) -> Finding:
 
 
 def risky(check: str, what: str, why: str, fix: str) -> Finding:
-    """Return a check result of the severity "risky": locks can fail after a rare event."""
+    """Return a check result with the severity "risky". This severity means that locks normally work, but a rare event
+    such as a server crash can make them fail.
+    """
     return Finding("risky", check, what, why, fix)
 
 
 def unknown(check: str, what: str, why: str, fix: str) -> Finding:
-    """Return the result for a diagnostic check that could not read a setting. Its severity is "unknown".
+    """Return a check result with the severity "unknown", for a check that could not read the setting it needs.
 
-    ``check`` names the check, ``what`` says what was found, ``why`` says why it matters, and ``fix`` says what to do.
+    ``check`` names the check. ``what`` says what could not be read, ``why`` says why it matters,
+    and ``fix`` says what to do.
     """
     return Finding("unknown", check, what, why, fix)
 
@@ -64,10 +67,10 @@ def fine(check: str, what: str) -> Finding:
 
 
 def of_nodes(nodes: Iterable[NodeFacts], *checks: Callable[[NodeFacts], Finding | None]) -> list[Finding]:
-    """Run every function in ``checks`` on every server in ``nodes``, and return the findings for the report of
-    `holdfast doctor`. Servers that did not reply are skipped.
+    """Run the given check functions on every server in ``nodes``, and return their findings for `holdfast doctor`.
 
-    If several servers have the same finding, it is returned once and lists all of them.
+    Servers that did not reply are skipped. A finding that applies to several servers is
+    returned once, and lists them all.
     """
     readable = [node for node in nodes if node.says or node.unread]
     found: dict[Finding, list[str]] = {}
@@ -98,10 +101,11 @@ def number(node: NodeFacts, name: str, default: float = 0.0) -> float:
 
 
 def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:
-    """Return a `holdfast doctor` finding about the servers that could not be reached, or an empty list if all replied.
+    """Check whether all servers replied to `holdfast doctor`. Return an empty list if so, and
+    otherwise a list with one finding.
 
-    Its severity is "unsafe" if fewer than ``enough`` servers replied, so that no lock can be
-    acquired, and "risky" otherwise.
+    ``enough`` is how many servers are needed to acquire a lock. The finding is "unsafe" if fewer
+    replied, and otherwise "risky".
     """
     away = [node for node in facts.nodes if node.trouble]
     if not away:
@@ -118,10 +122,11 @@ def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:
 
 
 def even(check: str, size: int, what: str) -> list[Finding]:
-    """Check whether a cluster has an even number (``size``) of voting servers. If so, return a list with one finding,
-    which says that one server fewer would tolerate as many failures. Otherwise return an empty list.
+    """Return a list with one note for `holdfast doctor` if a cluster has an even number of voting
+    servers, else an empty list.
 
-    ``check`` is the name of the check, and ``what`` is the finding's word for the servers, such as "members".
+    The note says that one server fewer would tolerate as many failures. ``check`` names the check, and ``size`` is the
+    number of servers. ``what`` is the plural noun to use for them, such as "members".
     """
     if size % 2:
         return []

@@ -1,7 +1,9 @@
-"""Check whether this machine and this process are fit for locks: pauses, suspension, clocks and limits of the CPU.
+"""Checks whether this machine and this process are fit for locks.
 
-`watch_pauses` can also run in a thread of your own program. It then includes the pauses that the program causes itself,
-by garbage collections and by calls that hold the GIL.
+It looks for process stalls, system sleep, unreliable clocks and CPU throttling.
+
+You can also run `watch_pauses` in a thread of your own program. It then also measures the stalls that your program
+causes, through garbage collection and calls that hold the GIL.
 """
 
 from __future__ import annotations
@@ -50,7 +52,8 @@ class NtpState(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """Measurements of this machine: pauses, suspensions, clocks and CPU limits.
+    """Measurements of what could make this machine miss a lease renewal: process stalls, system sleep, unreliable
+    clocks and CPU throttling.
 
     Values that the machine does not report are None.
     """
@@ -69,7 +72,9 @@ class Machine:
 
 
 def examine(watch_s: float) -> Machine:
-    """Measure the pauses, suspensions, clocks and CPU limits of this machine. This takes ``watch_s`` seconds."""
+    """Measure process stalls, system sleep, clock quality and CPU throttling on this machine. This
+    takes ``watch_s`` seconds.
+    """
     before_s = suspended_s()
     pauses = watch_pauses(watch_s)
     after_s = suspended_s()
@@ -193,7 +198,9 @@ def _text(path: str) -> str | None:
 
 
 def judge(machine: Machine) -> list[Finding]:
-    """Check whether the pauses, clocks and CPU limits of this machine are harmless for locks."""
+    """Return findings on whether this machine's process stalls, system sleep, clocks or CPU
+    throttling put locks at risk.
+    """
     return [
         *_pauses(machine.pauses),
         *_suspend(machine),

@@ -1,4 +1,7 @@
-"""Check whether the nodes of a quorum are safe for locks: each must be a server of its own, and a majority must run."""
+"""Checks whether a quorum of Redis servers is safe for locks.
+
+No server may be listed twice, and a majority of the servers must be reachable.
+"""
 
 from __future__ import annotations
 

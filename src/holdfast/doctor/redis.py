@@ -257,7 +257,8 @@ def idle(node: NodeFacts) -> Finding | None:
 
 
 def server_pause_s(facts: EngineFacts) -> float:
-    """Return how many seconds the most recent fork blocked a Redis server. With several servers,
-    return the longest such pause.
+    """Return how many seconds a Redis server was blocked when it last forked, for example to save a snapshot.
+
+    ``facts`` has the statistics read from each server. With several servers, return the longest time.
     """
     return max((number(node, "latest_fork_usec") / 1e6 for node in facts.nodes), default=0.0)

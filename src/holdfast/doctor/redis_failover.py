@@ -1,4 +1,4 @@
-"""Check what happens to locks when the primary of a Redis deployment fails: its replicas, and the sentinels."""
+"""Checks the replicas and sentinels of a Redis deployment, to find out what happens to locks if its primary fails."""
 
 from __future__ import annotations
 
@@ -67,7 +67,9 @@ def replicas(facts: EngineFacts, node: NodeFacts) -> Finding | None:
 
 
 def unread_replicas(node: NodeFacts) -> Finding | None:
-    """Report a Redis replica whose settings could not be read."""
+    """Return a finding for `holdfast doctor` if the settings of the Redis replica ``node`` could not
+    be read, and otherwise None.
+    """
     if "settings" not in node.unread:
         return None
     return unknown(
@@ -80,7 +82,7 @@ def unread_replicas(node: NodeFacts) -> Finding | None:
 
 
 def sentinels(facts: EngineFacts) -> list[Finding]:
-    """Check whether enough Redis sentinels run to replace a failed primary."""
+    """Check whether enough Redis sentinels are running for an automatic failover, and return the findings."""
     says, check = facts.says, "sentinels"
     named, answering = int(says["sentinels"]), int(says["sentinels_answering"])
     known = int(says.get("num-other-sentinels", 0)) + 1

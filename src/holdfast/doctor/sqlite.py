@@ -1,4 +1,4 @@
-"""Check whether the file of the embedded SQLite engine is in a safe place for locks."""
+"""Checks whether a SQLite file is safe for storing locks. For example, it must not be on a network file system."""
 
 from __future__ import annotations
 

@@ -1,9 +1,10 @@
-"""Suggest the length of leases from measured pauses and round trips.
+"""Suggests a lease length, based on measured process stalls and round-trip times.
 
-A lease is renewed after about a third of its length. Its holder relies on it for its length minus a margin for clocks
-that differ. Between these two moments there must be time for a pause of the client, a pause of the server, and the
-calls that renew the lease. One call may use half of the remaining time. So if its connection is dead, another call
-still has the other half. Hence everything has to fit in twice.
+A renewal starts after about a third of a lease. It must finish before the lease ends, less a margin for clock drift.
+The time needed is one stall of the client, one stall of the server, and the renewal's round trips.
+
+The suggestion allows twice that time. One renewal attempt may use only half of the time left. If its connection is
+dead, a second attempt then still has the other half.
 """
 
 from __future__ import annotations
@@ -30,9 +31,10 @@ LONG_S = 60.0
 
 
 class TtlSuggestion(NamedTuple):
-    """A suggested length for leases, and the measurements that it comes from.
+    """A suggested lease length, and the measurements that it is based on.
 
-    ``least_s`` is the calculated minimum. ``ttl_s`` is the next round number that the engine allows.
+    ``least_s`` is the shortest lease that leaves time to renew, given the measured stalls and round trips. ``ttl_s`` is
+    the suggestion: ``least_s`` rounded up, and kept within the backend's limits.
     """
 
     ttl_s: float

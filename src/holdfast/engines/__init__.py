@@ -1,4 +1,7 @@
-"""Engines, which store turnstiles and cells. The client library of an engine is imported only when it is used."""
+"""The backends that store locks and the values they protect, such as Redis, etcd and SQLite.
+
+A backend's client library is imported only when that backend is used.
+"""
 
 from __future__ import annotations
 
@@ -42,9 +45,10 @@ log = get_logger("holdfast.engine")
 
 
 def target_or_default(target: Any) -> Any:
-    """Return ``target``. If it is None, return the URL in HOLDFAST_URL or that of the default engine.
+    """Return ``target``, the URL or client object to connect to. If it is None, return the URL in HOLDFAST_URL.
 
-    Raises `Misuse` if HOLDFAST_URL is empty, since a missing setting must not lead to locks on this machine only.
+    If that variable is unset, the default is a local SQLite file. If it is set but empty, raise `Misuse`. A blank
+    setting must not silently give locks that other machines cannot see.
     """
     if target is None:
         target = os.environ.get("HOLDFAST_URL", "sqlite://")
@@ -112,8 +116,8 @@ def resolve(target: Any, namespace: str, scope: Scope | None) -> Engine:
     if scope is not None and scopes.index(reach) < scopes.index(scope):
         name = engine.capabilities.engine
         raise Unsupported(
-            f"the {name} engine shares locks within one {reach} only, but scope={scope!r} was requested: use "
-            "the URL of a server"
+            f"scope={scope!r} was requested, but the {name} engine cannot share locks beyond one {reach}: use "
+            "the URL of a server, such as redis://host"
         )
     return engine
 
@@ -170,7 +174,7 @@ def engine_for(target: Any, namespace: str = "") -> Engine:
             f"the URL scheme {shown(scheme)} is for SQLAlchemy; holdfast takes no driver name in a URL: write "
             f"{kind}:// here"
         )
-    raise Misuse(f"no engine is called {shown(scheme)}; known: {KNOWN_URLS}")
+    raise Misuse(f"unknown URL scheme: no engine is called {shown(scheme)}; known: {KNOWN_URLS}")
 
 
 def _load(engine: str, module: str = "") -> Any:

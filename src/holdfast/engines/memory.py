@@ -1,6 +1,6 @@
-"""The memory engine, whose turnstiles and cells exist in one process only.
+"""The in-memory backend, which keeps locks and stored values within a single process.
 
-Tests, the simulator, and programs that need no other process use it.
+It is for tests, for the simulator, and for programs that do not coordinate with other processes.
 """
 
 from __future__ import annotations

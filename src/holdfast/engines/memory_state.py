@@ -1,6 +1,6 @@
-"""The reference implementation of the contract: turnstiles and cells in the memory of one process.
+"""The data of the in-memory backend, and the operations on its locks and stored values.
 
-All other engines are tested against it.
+This is the reference implementation: all other backends are tested against it.
 """
 
 from __future__ import annotations
@@ -51,10 +51,7 @@ class MemoryState:
     that locks protect (cells).
     """
 
-    # The caller must hold the mutex `lock` while it calls any method. `clock` returns the time in seconds that is
-    # used to expire leases. `tokens_us` returns the time in microseconds from which new fencing tokens are derived.
-    # `tombstones` says whether to remember which clients have left a queue, which is needed only in tests that
-    # delay or duplicate requests.
+    # Callers must hold the mutex `self.lock` while they call any method.
 
     Changes: ClassVar[type[QueueChange]] = QueueChange
     """The class that decides about queues."""
@@ -66,8 +63,12 @@ class MemoryState:
         *,
         tombstones: bool = True,
     ) -> None:
+        # The clock by which leases expire, in seconds.
         self.clock = clock
+        # How long to remember a released lock request, in order to refuse late copies of it. Only tests that delay or
+        # duplicate requests need this.
         self.tombstone_s = TOMBSTONE_S if tombstones else 0.0
+        # The clock from which new fencing tokens are derived, in microseconds.
         self.tokens_us = tokens_us
         self.identity = f"memory:{os.urandom(8).hex()}"
         self.lock = threading.RLock()
@@ -105,8 +106,8 @@ class MemoryState:
             after, token, buried = change.after, change.last_token, change.tombstones.get(claim_id)
             if self.calls != calls:
                 continue
-            # Python cannot run a signal handler between the following statements. So no handler can change the state
-            # between the check above and these updates.
+            # CPython runs signal handlers only at function calls and between loop iterations. The updates below have
+            # neither, so no handler can change the state between the check above and their end.
             self.last_token = token
             if buried is not None:
                 self.tombstones[key] = buried

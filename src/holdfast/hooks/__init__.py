@@ -26,11 +26,15 @@ __all__ = ["ENDS", "KINDS", "NOT_HELD", "Event", "Hook", "log_events", "opentele
 
 
 def prometheus(registry: CollectorRegistry | None = None, *, label: Label | None = None) -> Hook:
-    """Return a hook that counts the events of leases in Prometheus metrics.
+    """Return a hook that records Prometheus metrics about leases.
 
-    ``registry`` is the global one of prometheus_client by default. ``label`` turns the name of a lock into the value of
-    the metrics' label ``name``. It should return few different values, since each of them creates time series that are
-    never removed. Raises `Misuse` if prometheus_client is not installed, or if the registry has these metrics already.
+    ``registry`` defaults to prometheus_client's global registry.
+
+    The keyword argument ``label`` is a function that maps a lock's name to a category, such as "invoice:42" to
+    "invoice". The category appears in the metrics as the label ``name``. Use few categories, because each creates time
+    series that are never removed.
+
+    Raises `Misuse` if prometheus_client is not installed, or if the registry already has these metrics.
     """
     hook: Hook = _load("metrics", "prometheus").Prometheus(registry, label)
     return hook
@@ -44,11 +48,13 @@ def opentelemetry(
 ) -> Hook:
     """Return a hook that reports leases to OpenTelemetry.
 
-    Each wait and each held lease gets a span, and metrics count the events.
+    Each wait and each held lease gets a span, and metrics count the events. The global providers are used by default.
 
-    Without arguments, the global providers are used. ``label`` turns the name of a lock into a value of the metrics'
-    attribute ``holdfast.name``, and should return few different values. Spans always carry the name itself. Raises
-    `Misuse` if opentelemetry is not installed.
+    The keyword argument ``label`` is a function that maps a lock's name to a category, such as "invoice:42" to
+    "invoice". The category appears in the metrics as the attribute ``holdfast.name``, so use only a few. Spans always
+    carry the lock's full name.
+
+    Raises `Misuse` if opentelemetry is not installed.
     """
     hook: Hook = _load("telemetry", "opentelemetry").OpenTelemetry(tracer_provider, meter_provider, label)
     return hook

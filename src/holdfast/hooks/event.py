@@ -39,18 +39,20 @@ class Event(NamedTuple):
         gave_up      not acquired: the attempt timed out, was cancelled, or failed, or the client was closed
         refused      not acquired: the lock was held, and the caller did not want to wait
         held         the lock was acquired, a group was joined, or a partition was assigned
-        renewed      the engine extended the lease
+        renewed      the server extended the lease
         unsure       a renewal failed and is repeated; the lease is lost if none succeeds in time
         wanted       another client waits for the lock; this is only a hint (at most once)
         released     END: the lease was released, and no other client was known to wait
         handed_over  END: the lease was released while another client was known to wait
         lost         END: the lease ended before its holder released it
-        detached     END: the lease was detached, so that another process can attach it
+        detached     END: the holder let go of the lease without releasing it, for another process to take over
 
-    Each lifecycle has exactly one final event, except in a process that dies and in a forked child, which report no
-    more events. For a sticky lock (one whose lease the process keeps between uses), each acquisition is a lifecycle of
-    its own. The acquisitions that get the lock share one claim (entry in the lock's queue) and one token. An
-    acquisition that still waits for another thread or task of the same process has no claim yet.
+    Each lifecycle has exactly one final event. The exceptions are a process that dies and a forked child,
+    which report no more events.
+
+    With a sticky lock, the process keeps the lease between uses. Each use is still a lifecycle of its own. Uses of the
+    same lease have the same ``token`` and the same ``claim``, their entry in the lock's queue. A use has no such entry
+    yet while it waits for another thread or task of its own process.
     """
 
     kind: str
@@ -154,14 +156,13 @@ class LeaseLife:
                 log.exception("a hook raised an error while handling the event %s of %s", kind, turnstile.address)
 
     def _next_kind(self, kind: str) -> str:
-        """Check a lease event of the given ``kind`` against the lease's earlier events, and return the kind to pass to
-        the hooks (monitoring callbacks).
+        """Return the name under which to report the lease event ``kind`` to the monitoring hooks, or '' to drop it.
 
-        This is usually ``kind`` itself. It is '' for a duplicate or out-of-order event, which must be dropped. An event
-        that contradicts earlier ones is corrected: for example, "gave_up" becomes "released" if the lease was held.
+        Duplicate and out-of-order events are dropped. A final event is corrected to fit the earlier ones. For example,
+        "gave_up" means that the lock was never acquired, so after "held" it is reported as "released".
         """
-        # Several threads report the events of one lease, so an event can arrive twice or out of order. For example,
-        # "gave_up" (the client stopped waiting for the lock) can arrive after "held".
+        # Several threads report the events of one lease, so events can be duplicated or contradict each other. For
+        # example, one thread may report that it got the lock just as another reports that it gave up waiting.
         held = "held" in self._reported
         if self._is_over:
             return ""

@@ -15,8 +15,9 @@ LEVELS = {"lost": logging.ERROR, "unsure": logging.WARNING, "gave_up": logging.I
 class LeaseLogRecord(logging.LogRecord):
     """A log record for a lease `Event`, with the event's values as plain string and number attributes.
 
-    Structured log formatters write everything in a record's ``__dict__``. The `Event` object is kept in a slot instead,
-    because they cannot serialize it, and because structlog uses the name ``event`` for the message.
+    The `Event` object itself is stored through ``__slots__``, to keep it out of the record's ``__dict__``. Structured
+    log formatters write out that whole dict, and cannot serialize an `Event`. In structlog, the key ``event`` would
+    also clash with the log message.
     """
 
     __slots__ = ("event",)

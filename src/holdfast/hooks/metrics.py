@@ -1,4 +1,6 @@
-"""A hook that counts the events of leases in Prometheus metrics, by means of prometheus_client."""
+"""Prometheus metrics about locks and other leases, such as wait and hold times. They are recorded by a hook that users
+pass to their holdfast client. Requires prometheus_client.
+"""
 
 from __future__ import annotations
 
@@ -66,8 +68,8 @@ class Prometheus:
             )
         except ValueError as duplicate:
             raise Misuse(
-                "this registry already has holdfast's metrics: call prometheus() once, and pass that hook to every "
-                f"client ({duplicate})"
+                "the Prometheus registry already has holdfast's metrics: call prometheus() only once, and "
+                f"pass its result to every client; prometheus_client reported: {duplicate}"
             ) from None
 
     def __call__(self, event: Event) -> None:

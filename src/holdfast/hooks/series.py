@@ -1,4 +1,6 @@
-"""What the metrics for Prometheus and OpenTelemetry share: the bounds of their buckets, and a limit of their series."""
+"""Code shared by the Prometheus and OpenTelemetry metrics: the histogram buckets, and a limit on
+the number of time series.
+"""
 
 from __future__ import annotations
 

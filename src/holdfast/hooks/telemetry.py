@@ -1,7 +1,8 @@
-"""A hook that reports leases to OpenTelemetry: a span for each held lease and for each wait, and metrics.
+"""A hook that reports leases to OpenTelemetry. It records metrics, and a span for each wait and each held lease.
 
-To update a counter of the OpenTelemetry SDK takes a quarter of the time of acquiring a lock. So this hook counts events
-itself, and the SDK reads the counts when it collects metrics. Only the histograms are updated with each event.
+The counters of the OpenTelemetry SDK are slow: one update takes a quarter as long as acquiring a lock. So
+this hook counts events itself, and the SDK reads the counts when it collects metrics. Only the histograms
+are updated with each event.
 """
 
 from __future__ import annotations

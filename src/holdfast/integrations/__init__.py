@@ -1,1 +1,3 @@
-"""Integrations with other frameworks, one module each. Only that module imports the framework."""
+"""Integrations with frameworks such as Django and Celery. A framework is imported only when
+you import its integration.
+"""

@@ -1,4 +1,4 @@
-"""Celery tasks of which only one runs at a time, on all workers together."""
+"""A decorator that makes a Celery task hold a distributed lock, so that the task never runs on two workers at once."""
 
 from __future__ import annotations
 
@@ -58,24 +58,24 @@ def locked(
 ) -> Callable[[Callable[P, R]], Callable[P, R | None]]:
     """Decorate the function of a Celery task, so that each run holds the lock ``name``. Put it below ``@app.task``.
 
-    ``{argument}`` in the name is replaced by the value of that argument. ``on_busy`` says what a task does if the lock
-    is taken:
+    ``{argument}`` in the name is replaced by the value of that argument. ``on_busy`` says what a task
+    does if the lock is taken:
 
     - ``retry`` (the default): Celery runs it again after the task's ``default_retry_delay``, until the lock is free.
     - ``skip``: it ends with the result None.
     - ``wait``: it waits in its worker. If ``timeout_s`` is given and passes, it fails with `AcquireTimeout`.
 
-    With ``retry`` and ``skip``, a task waits in its worker for ``timeout_s`` seconds first, by default for none. With
-    ``retry`` and ``wait``, it also runs again later if the engine cannot be reached. This uses up none of the task's
-    own retries (``max_retries``).
+    With ``retry`` and ``skip``, a task first waits up to ``timeout_s`` seconds for the lock. By default it does not
+    wait. With ``retry`` and ``wait``, it also runs again later if the lock server cannot be reached. These repeats do
+    not count towards the task's ``max_retries``.
 
-    A task that Celery executes eagerly waits instead of running again later. One that is called as a function raises
-    the error.
+    Two kinds of call cannot be repeated later. A task that Celery executes eagerly waits for the lock instead. A task
+    that you call as a plain function raises the error that prevented locking, such as `AcquireTimeout`.
 
     ``ttl_s`` is the length of the lease, as in `LockOptions`. A task whose lease was lost fails with `LeaseLost`.
 
-    If a worker was killed and Celery delivers its task again, the task is not skipped for the lock that the dead worker
-    left: it waits until the lease of that worker expires.
+    If a worker is killed, Celery may deliver its task again while the dead worker still holds the lock. Even with
+    ``skip``, that task waits until the old lease expires.
     """
     if on_busy not in get_args(OnBusy):
         raise Misuse(f"on_busy must be 'retry', 'skip' or 'wait', not {on_busy!r}")
@@ -144,8 +144,8 @@ def _run_later(task: Any, reason: Exception) -> None:
         again.apply_async()
     except Exception as error:
         log.warning(
-            "the broker did not take the task %s back for a later retry, so the task will wait for its lock in "
-            "this worker instead: %s",
+            "could not requeue the task %s at the broker, so the task will wait for its lock in this worker "
+            "instead: %s",
             task.name,
             error,
         )
@@ -187,8 +187,8 @@ def _left_by_dead_worker(client: Client, name: str, task_id: str) -> float:
         return 0.0
     session = client.session
     found = drive(session.call(session.engine.look(Turnstile("lock", name, 1))))
-    # The result is the time left on the holder's lease. If that worker is in fact alive, it renews the lease and
-    # holds the lock for longer.
+    # Return the time left on the lease. This assumes that the lock's holder is dead. A live holder would renew the
+    # lease and keep the lock for longer.
     return max((claim.remaining_s for claim in found.admitted if claim.payload == task_id.encode()), default=0.0)
 
 

@@ -34,13 +34,17 @@ Marks = dict[str, tuple[int, str]]
 class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
     """A scheduler for Celery beat: of several beat processes, only the elected leader sends tasks.
 
-    The leader records when it sent each entry of the schedule, so that the next leader continues from there. If a
-    leader dies before it has recorded that a task was sent, the next leader sends the task again, with the same task
-    id.
+    The leader records when it sent each entry of the schedule, so that the next leader continues from
+    there. If a leader dies before it has recorded that a task was sent, the next leader sends the task
+    again, with the same task id.
 
-    Celery's settings are ``holdfast_url`` (by default the environment variable HOLDFAST_URL), ``holdfast_beat``, the
-    name of the election (by default ``celery-beat:`` and the name of the application), and ``holdfast_beat_ttl_s``, the
-    seconds after which a dead leader is replaced (by default 15, or the engine's session timeout).
+    The scheduler reads these Celery settings:
+
+    - ``holdfast_url``: the server for the election. The default is the environment variable HOLDFAST_URL.
+    - ``holdfast_beat``: the name of the election. The default is ``celery-beat:`` plus the application's name.
+    - ``holdfast_beat_ttl_s``: the seconds until a dead leader is replaced. The default is 15.
+
+    On a backend with sessions, such as ZooKeeper, the last default follows from the session timeout instead.
     """
 
     def __init__(self, app: Any, **options: Any) -> None:
@@ -87,7 +91,7 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
             return 0.0
         except HoldfastError as trouble:
             log.warning(
-                "because of an error, Celery beat sends no tasks now, and tries again in %g s: %s", RETRY_S, trouble
+                "Celery beat sends no tasks for now; it will try again in %g s after this error: %s", RETRY_S, trouble
             )
             if isinstance(trouble, (LeaseLost, StaleToken)):
                 self._leadership = None
@@ -107,17 +111,17 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         return super().apply_async(named, producer, advance, **options)
 
     def close(self) -> None:
-        """Stop sending tasks, and resign, so that another scheduler takes over at once.
+        """Stop sending tasks and give up the leadership, so that another scheduler takes over at once.
 
-        Celery also calls this from a signal handler, which may have interrupted `tick`. The leader then does not resign
-        yet: Celery calls this again when `tick` has returned.
+        Celery may call this from a signal handler in the middle of `tick`. Such a call keeps the leadership. Celery
+        calls `close` a second time after `tick` has returned, and that call gives it up.
         """
         super().close()
         if not self._ticking and self._leadership is not None:
             leadership, self._leadership = self._leadership, None
             with contextlib.suppress(HoldfastError):
-                # Resign without saving the schedule, because it could mark a task as sent although the
-                # shutdown interrupted its sending.
+                # Do not save the schedule here. The shutdown may have kept a task from being sent, and a save
+                # could record that task as sent.
                 leadership.resign()
 
     def _on_hand_over(self, request: HandOverRequest) -> None:
@@ -156,7 +160,11 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         # Store the schedule at once, in case it has a newly added periodic task. Otherwise the next leader would not
         # know when that task's first interval began.
         self._write()
-        log.info("Celery beat leads %s now, and sends its tasks (token %d)", self._election.name, leadership.token)
+        log.info(
+            "Celery beat has won the leader election %s, and now sends the scheduled tasks (fencing token %d)",
+            self._election.name,
+            leadership.token,
+        )
 
     def _write(self) -> None:
         marks = {

@@ -1,4 +1,7 @@
-"""Starlette and FastAPI: one client for the application, and HTTP responses for locks that are taken.
+"""holdfast's integration with Starlette and FastAPI.
+
+It gives the application one shared client. It also turns errors, such as a timeout while waiting for a
+lock, into HTTP responses.
 
     app = FastAPI(lifespan=lifespan("redis://localhost"), exception_handlers=exception_handlers)
 
@@ -7,7 +10,7 @@
         async with hf.lock(f"invoice:{number}", timeout_s=5) as lease:
             ...
 
-In Starlette, which has no dependencies, call ``client(request)``.
+Plain Starlette has no ``Depends``, so call ``client(request)`` there.
 """
 
 from __future__ import annotations
@@ -37,10 +40,10 @@ Lifespan = Callable[[Any], AbstractAsyncContextManager[Mapping[str, aio.Client]]
 
 @hide_variables
 def lifespan(target: Any = None, **options: Any) -> Lifespan:
-    """Return a lifespan that connects a client at the application's start, and closes it at the end.
+    """Return a handler that connects a holdfast client when the application starts, and closes it at shutdown.
 
-    Pass it as ``FastAPI(lifespan=…)`` or ``Starlette(lifespan=…)``. ``target`` and ``options`` are those of
-    `aio.connect`. A lifespan of your own can contain this one:
+    Pass the handler as ``FastAPI(lifespan=…)`` or ``Starlette(lifespan=…)``. ``target`` and any keyword arguments are
+    passed to `aio.connect`. If you already have a lifespan handler, nest this one inside it:
 
         async with lifespan(url)(app) as state:
             yield {**state, "db": db}
@@ -59,10 +62,10 @@ def lifespan(target: Any = None, **options: Any) -> Lifespan:
 
 
 def client(connection: HTTPConnection) -> aio.Client:
-    """Return the holdfast client of the application.
+    """Return the application's holdfast client. ``connection`` is the current request or WebSocket.
 
-    Use ``Depends(client)`` in FastAPI, and ``client(request)`` in Starlette. Raises `Misuse` if the application has no
-    `lifespan` of holdfast.
+    Use ``Depends(client)`` in FastAPI, and ``client(request)`` in Starlette. Raises `Misuse` if the application was not
+    set up with this module's `lifespan` function.
     """
     try:
         return connection.state.holdfast  # type: ignore[no-any-return]

@@ -1,7 +1,7 @@
-"""Capturing what one run of a job's command writes, so that it can be printed whole when the command has ended.
+"""Captures the output of one run of a batch job's command, so that it can be printed in one piece afterwards.
 
-The command writes to pipes, and a thread copies them to temporary files. It cannot be given the files themselves:
-``echo done > /dev/stderr`` opens the file again, and would erase all that was written before.
+The command writes to pipes, and a thread copies the data to temporary files. Letting the command write directly to the
+files would be unsafe. For example, ``echo done > /dev/stderr`` would reopen the file and erase the earlier output.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ POLL_MS = 200
 class CapturedStream:
     """The captured stdout or stderr of one run of a job's command, kept in a temporary file.
 
-    ``entry`` is the file descriptor to which the command writes. ``printed`` is the number of bytes that
-    have already been printed.
+    Output enters through the file descriptor ``entry``, which is passed to the command. ``printed`` is the number of
+    bytes that have already been printed.
     """
 
     def __init__(self, files: contextlib.ExitStack) -> None:
@@ -105,13 +105,14 @@ class CapturedOutput:
                 self._files = files.pop_all()
         except (OSError, RuntimeError) as error:
             raise HoldfastError(
-                f"the output of CMD cannot be captured ({error}): each running command needs open files and a "
-                "thread for that, so use fewer --workers"
+                f"the output of CMD cannot be captured ({error}): use fewer --workers, because each worker "
+                "needs open files and a thread"
             ) from error
 
     def settle(self) -> bool:
-        """Collect the remaining output of a command that has exited. Return whether processes that the command
-        started may still write more.
+        """Collect the remaining output of a command that has exited.
+
+        Return True if more output may follow, because a background process of the command still has the pipes open.
         """
         self.stdout.close_entry()
         self.stderr.close_entry()
@@ -123,8 +124,9 @@ class CapturedOutput:
             return bool(self._open_pipes())
 
     def print_rest(self) -> None:
-        """Print any output that has arrived since the job's command ended. From now on, print further
-        output as soon as it arrives.
+        """Print the output of background processes that a job's command left running when it exited.
+
+        What they have written so far is printed now. Anything later is printed as soon as it arrives.
         """
         with self._lock:
             self._take()

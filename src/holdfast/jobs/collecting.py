@@ -1,4 +1,7 @@
-"""Collecting what the command of a job prints: up to 4 KiB for each of its items."""
+"""Reads the output of the command that a batch job runs for its input items, so that it can be stored as their result.
+
+Up to 4 KiB are kept for each item.
+"""
 
 from __future__ import annotations
 
@@ -51,11 +54,11 @@ class CommandOutput(io.RawIOBase):
 
 
 def collect(pipe: IO[bytes], items: int, has_ended: Callable[[], bool]) -> tuple[tuple[str, ...], tuple[int, ...], str]:
-    """Read the output of a command from ``pipe``, and split it among the ``items`` input items
-    that the command was given.
+    """Read a command's output from ``pipe``, and split it into one result per input item.
 
-    Return each item's output, the indexes of the outputs that were truncated, and an error message, which is empty on
-    success. A command that was given several items must print one line per item.
+    ``items`` is the number of items that the command was given. If there are several, it must print one line for each.
+
+    Return the results, the indexes of those that were truncated, and an error message that is empty on success.
     """
     output = CommandOutput(pipe, has_ended)
     stream = io.BufferedReader(output, 1 << 16)

@@ -1,4 +1,8 @@
-"""The command of a job: its arguments for some items, and how many items it can take."""
+"""The command that a batch job runs for its input items.
+
+This module builds the command line by putting items in place of ``{}``. It also works out how many items
+fit into one command line.
+"""
 
 from __future__ import annotations
 
@@ -30,13 +34,15 @@ WINDOWS_BYTES = 32_000
 class JobCommand:
     """The command that `holdfast each` runs for the items (input lines) of a job, with ``{}`` as their placeholder.
 
-    An argument that is exactly ``{}`` is replaced by up to ``batch`` items, each as a separate argument. Inside
-    a longer argument, ``{}`` is replaced by one item, and ``batch`` must be 1. No shell is involved, so spaces
-    and quotes in items are safe. If the command is itself a shell with ``{}`` in its script, `protected` keeps
-    items from being run as code.
+    The field ``batch`` is the largest number of items for one run. An argument that is exactly ``{}`` is
+    replaced by these items, each as a separate argument. Inside a longer argument, ``{}`` is replaced by one
+    item, and ``batch`` must be 1.
 
-    With ``collect``, the output is stored instead of printed. A batch must then print one line for each item, in order.
-    A command that runs longer than ``timeout_s`` is terminated, and counts as failed.
+    No shell is involved, so spaces and quotes in items are safe. A command such as ``sh -c 'gzip {}'`` is rewritten, so
+    that its shell does not run items as code.
+
+    If the field ``collect`` is true, the output is stored instead of printed. A batch must then print one line for each
+    item, in order. A command that runs longer than ``timeout_s`` is terminated, and counts as failed.
     """
 
     argv: tuple[str, ...]
@@ -46,7 +52,9 @@ class JobCommand:
 
     def __post_init__(self) -> None:
         if not any("{}" in argument for argument in self.argv):
-            raise Misuse("CMD needs {} where the items go, as in: holdfast each JOB -- gzip {}")
+            raise Misuse(
+                "CMD needs the placeholder '{}' to show where the items go, as in: holdfast each JOB -- gzip {}"
+            )
         if self.batch < 1:
             raise Misuse(f"a batch must have 1 item or more, not {self.batch}")
         if self.timeout_s is not None and not 0 < self.timeout_s <= threading.TIMEOUT_MAX:
@@ -54,8 +62,9 @@ class JobCommand:
         inside = next((argument for argument in self.argv if "{}" in argument and argument != "{}"), None)
         if self.batch > 1 and inside is not None:
             raise Misuse(
-                f"the argument {inside!r} has other text around its {{}}, so it can take one item only, not a "
-                f"batch: leave --batch out, or write {{}} as an argument of its own"
+                f"the argument {inside!r} can take one item only, not a batch, because it combines the "
+                f"placeholder '{{}}' with other text: leave --batch out, or write '{{}}' as an argument of "
+                "its own"
             )
 
     @cached_property
@@ -73,9 +82,9 @@ class JobCommand:
         for number, argument in enumerate(argv):
             if number in only_plain and not all(map(PLAIN.fullmatch, lines)):
                 raise Misuse(
-                    "a shell would read this item as code, because it contains special characters: give it "
-                    "to the shell as an argument of its own, as in sh -c 'gzip \"$1\"' sh {}; through ssh, "
-                    "only items without special characters are safe"
+                    "this item contains special characters, and the shell in CMD would read it as code: pass "
+                    "the placeholder '{}' as an argument of its own, as in sh -c 'gzip \"$1\"' sh {}; "
+                    "through ssh, only items without special characters are safe"
                 )
             found += lines if argument == "{}" else [os.fsencode(argument).replace(b"{}", lines[0])]
         return found
@@ -99,8 +108,9 @@ class JobCommand:
 
     @cached_property
     def inherited_files(self) -> tuple[int, ...]:
-        """The file descriptors that this process inherited from its shell, such as the pipe for
-        ``<(ls)`` in ``diff <(ls) {}``.
+        """The file descriptors that this process inherited from its shell, and passes on to the job's command.
+
+        For example, if the user wrote ``<(ls)`` in the command, the shell has opened a pipe for it.
         """
         return tuple(inherited_files())
 

@@ -1,7 +1,10 @@
-"""A demonstration of jobs: four workers hash the Python standard library, one is killed, one is paused.
+"""A demonstration of a fault-tolerant batch job. Four workers hash the files of Python's standard library, while one
+worker is killed and another is paused.
 
-Afterwards all records are compared with digests that are computed here. Each step waits for a number of recorded files,
-or for a worker that has begun a batch, but never for a time. So the demo runs alike on fast and on slow machines.
+Afterwards, the stored results are compared with digests that the demo computes itself.
+
+Each step waits for progress, such as a certain number of finished files, and never for a fixed time. So the demo
+behaves the same on fast and slow machines.
 """
 
 from __future__ import annotations
@@ -175,7 +178,8 @@ class _Demo:
 
         self._until(f"{PAUSE_AT:.0%} of the files are recorded", lambda: self._reached(PAUSE_AT))
         self._pause(self.workers[PAUSED])
-        # Deleting the gate file lets the worker's command finish, but the paused worker cannot record the result.
+        # The worker's command blocks as long as the file `gate.N` exists. Delete it to let the command finish. The
+        # worker itself is paused, so it cannot record the result.
         (self.folder / f"gate.{PAUSED}").unlink()
         self.event(
             f"worker {PAUSED} is paused (SIGSTOP) before it records results, until its lease of {TTL_S:g} s is over"
@@ -235,8 +239,8 @@ class _Demo:
                 raise DemoFailed(f"worker {failed[0]} failed before {what}. Its output:\n{output}")
             if monotonic() > until:
                 raise DemoFailed(
-                    f"the demo gave up after waiting {PATIENCE_S:g} s until {what}; its workers have finished "
-                    f"{self._count()} files so far"
+                    f"the demo gave up after waiting {PATIENCE_S:g} s, because this step was not reached: "
+                    f"{what}; its workers have finished {self._count()} files so far"
                 )
             time.sleep(0.05)
 
@@ -253,10 +257,10 @@ class _Demo:
         return 0 if state is None else self.records.count(state).done
 
     def _all_at_work(self) -> bool:
-        """Return whether the demo job is ready for its faults: killing one worker and pausing another.
+        """Return whether the demo can go on to kill one worker and pause another.
 
-        It is ready once those two workers are running a command, all workers have joined, and all input files
-        have been added to the job.
+        All workers must have joined, and all input files must have been added to the job. The workers `KILLED` and
+        `PAUSED` must each be in the middle of a command.
         """
         state = self.records.state()
         return (
@@ -297,7 +301,7 @@ class _Demo:
         """Corrupt one of the file digests that the demo's workers have stored, to show that the demo's final
         check detects a wrong result.
         """
-        # Only a process that owns a partition of the job may write that partition's results, so join
+        # To overwrite a stored digest, this process must own the partition of the job that contains it. So it joins
         # the job as a worker first.
         state = self.records.existing_state()
         with self.records.members(state).join() as share:

@@ -1,4 +1,8 @@
-"""Items that failed in an earlier run of a job: they wait for the corrected input, which may no longer have them."""
+"""Decides whether to retry the items that failed in an earlier run of a batch job.
+
+The user may have removed such an item from the input before running the job again. So the item is held back until the
+new input has been read completely. It is retried only if it is still there.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +14,10 @@ from .state import JobState
 
 
 class ItemAction(Enum):
-    """What to do with an input item that may have failed in an earlier run of a batch job.
+    """What to do with an item of a batch job: run it, wait, or leave it out.
 
-    The item is either run, held back until the whole new input is known, or left out because that
-    input no longer contains it.
+    Only items that failed in an earlier run wait or are left out. The user may have removed such an item from the input
+    before running the job again. It waits until all input has been read, and is left out if it is no longer there.
     """
 
     RUN = 1
@@ -22,10 +26,10 @@ class ItemAction(Enum):
 
 
 class EarlierFailures:
-    """The policy that decides whether an item that failed in an earlier run of a batch job is run again.
+    """The policy that decides whether to retry an item that failed in an earlier run of a batch job.
 
-    While any process is still adding its input to the job, such an item is held back, because it is not yet known
-    whether the input still contains it. If the user has meanwhile removed the item from the input, it is skipped.
+    The item is skipped if the user has since removed it from the input. Several processes can each supply a part of the
+    input. So the item has to wait until all of them have finished doing that.
     """
 
     def __init__(self) -> None:
@@ -33,42 +37,43 @@ class EarlierFailures:
         self._unlisted: frozenset[str] | None = None
 
     def load(self, notes: JobNotes) -> None:
-        """Remember which items failed in earlier runs of a batch job, as listed in the job's stored ``notes``.
+        """Remember which items failed in earlier runs of a batch job. This is called when this process joins the job.
 
-        This is called when this process joins the job.
+        ``notes`` is the record on the server that lists these items.
         """
         self._notes = notes
 
     @property
     def are_decided(self) -> bool:
-        """Whether it has been decided which previously failed items of the batch job to run again.
+        """Whether it is known which of the batch job's previously failed items to retry.
 
-        Calling `decide` makes this True, and calling `wait` makes it False again.
+        This is True after `decide`. It becomes False again when a process starts to add more input, since that
+        input may contain such items.
         """
         return self._unlisted is not None
 
     def wait(self) -> None:
-        """Postpone the decision whether to rerun the items that failed in an earlier run of the batch job. They are not
-        run until `decide` is called.
+        """Hold back the batch job's previously failed items until `decide` is called.
 
-        This is used while a process is still adding input to the job.
+        Call this while any process is still adding input. An item is retried only if the input still contains it,
+        and that is not known yet.
         """
         self._unlisted = None
 
     def decide(self, notes: JobNotes, state: JobState) -> None:
-        """Decide which previously failed items of a batch job will not be retried: those that are missing from
-        the input of the current run.
+        """Determine which previously failed items of a batch job to skip. An item is skipped if it
+        is no longer in the input.
 
-        Call this once all processes have finished adding their input. ``notes`` is the job's stored record of failed
-        items, and ``state`` identifies the current run.
+        Call this once all processes have finished adding their input. ``notes`` is the record on the server that lists
+        the missing items. That list counts only if it was written in the current run, according to the job's ``state``.
         """
         self._unlisted = notes.left_out(state)
 
     def action(self, item: JobItem) -> ItemAction:
-        """Return what to do with a job's ``item``: run it now, wait, or leave it out.
+        """Return what to do with a batch job's ``item``: run it now, wait, or leave it out.
 
-        An item that failed in an earlier run of the job waits until it is known whether the current input still
-        contains it. It is left out if not.
+        An item that has never failed is run. An item that failed in an earlier run waits until all input has been read.
+        It is then run if the input still contains it, and left out otherwise.
         """
         if self._notes is None or not (item.failed or item.id in self._notes.failed):
             return ItemAction.RUN

@@ -1,7 +1,10 @@
-"""The items of a job: how lines of input become items, and the blocks in which items are stored.
+"""Turns the input lines of a batch job into items, its units of work, and packs the items into blocks for storage.
 
-An item is a line together with its occurrence, so a line that is given twice is run twice. If two members are given the
-same input, each of its items is run only once.
+An item consists of a line and a counter that tells duplicates of that line apart. So a line that appears twice
+in one input is run twice.
+
+Each process counts the duplicates in its own input only. Two processes with the same input therefore produce the same
+items, and do not double the work.
 """
 
 from __future__ import annotations
@@ -60,14 +63,16 @@ def identity(line: bytes, occurrence: int) -> bytes:
     """Return the 16-byte id of a job's item: a hash of its input line and of ``occurrence``, which
     numbers duplicates of that line.
     """
-    # The first space separates the occurrence number from the line, so two different items never produce
-    # the same input for the hash.
+    # The hashed text is the number, a space, and the line. A number contains no space, so two different items
+    # never produce the same text.
     return blake2b(b"%d %s" % (occurrence, line), digest_size=16).digest()
 
 
 def item(line: bytes, occurrence: int, block: int = 0) -> JobItem:
-    """Create the `JobItem` (unit of work) for a line of a job's input. ``occurrence`` tells identical lines apart: it
-    is 1 for the first, 2 for the second, and so on.
+    """Create the `JobItem` (unit of work) for a line of a job's input.
+
+    ``occurrence`` tells identical lines apart: it is 1 for the first, 2 for the second, and so on. Items are stored in
+    numbered groups, and ``block`` is the number of this item's group.
     """
     return JobItem(identity(line, occurrence).hex(), line, occurrence, block)
 
@@ -158,7 +163,10 @@ def pack(items: Sequence[JobItem]) -> bytes:
 
 
 def unpack(data: bytes, block: int) -> list[JobItem]:
-    """Decode items that `pack` encoded. ``block`` is the number of the block that contains the items."""
+    """Decode a stored group of job items that `pack` encoded.
+
+    ``block`` is the number of the group. It is not part of ``data``, and is copied into each returned item.
+    """
     found: list[JobItem] = []
     for packed in data.split(b"\0")[1:] if data.startswith(NEWER_BLOCK) else data.split(b"\n"):
         occurrence, _, line = packed.partition(b" ")

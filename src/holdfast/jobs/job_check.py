@@ -1,4 +1,4 @@
-"""What a member finds out about a job before it joins: whether there is anything to run."""
+"""Checks whether a shared batch job has anything left to run, before a worker process joins it."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from .waiting import wait_for_others
 
 
 class JobCheck:
-    """A check that runs before this process joins a batch job, to find out whether there are items to run.
+    """Finds out whether a batch job has items to run, before this process joins the job.
 
-    Depending on the job's settings, it also waits for other processes to add items.
+    If there are none, it can wait for another process to add some. ``settings.wait_s`` limits that wait.
     """
 
     def __init__(
@@ -62,8 +62,9 @@ class JobCheck:
         return not is_idle
 
     def _is_idle(self) -> bool:
-        """Return whether this process has nothing to do: the batch job is finished or empty, and this
-        process's input adds no new items.
+        """Return whether this process has nothing to do.
+
+        That is so if the batch job is finished or empty, and already has every item that the user gave to this process.
         """
         state = self._seen = self._records.state()
         if state is None:
@@ -73,7 +74,7 @@ class JobCheck:
             return False
         self._records.check_partitions(state, self._settings.partitions)
         counters = self._records.count(state)
-        if counters.failed and self._has_items_back():
+        if counters.failed and self._input_has_skipped_items():
             self.retries_dead = True
         if counters.unfinished or (self.retries_dead and counters.failed):
             return False
@@ -83,9 +84,11 @@ class JobCheck:
         self.report_finished(state, counters)
         return True
 
-    def _has_items_back(self) -> bool:
-        """Return whether this process's input contains an item that the batch job skipped earlier, because the item was
-        missing from the input at that time.
+    def _input_has_skipped_items(self) -> bool:
+        """Return whether the user has put a skipped item back into the input.
+
+        A batch job skips an item that failed and was then removed from the input. This method looks for such
+        items in this process's input.
         """
         return self._given.is_complete and any(
             record["attempts"] == 0 and self._given.has(one.id) for one, record in dead_items(self._records)
@@ -97,12 +100,16 @@ class JobCheck:
         """
         until = monotonic() + self._settings.wait_s
         if self._settings.wait_s > 0:
-            self._tell(f"waiting for a process that brings items for job {self._records.job!r} (--wait limits this)")
+            self._tell(
+                f"waiting for another process to add items to job {self._records.job!r} (--wait sets the time limit)"
+            )
         while wait_for_others(self._records, self._seen, until, self._wake, self._is_interrupted):
             if not self._is_idle():
                 return True
             if self._summary.status != "nothing to do":
-                break  # Stop waiting: the job did get new items, but other processes have already run them all.
+                # The awaited items did arrive, but other processes have already run them all.
+                # Nothing is left to wait for.
+                break
         return False
 
     def report_finished(self, state: JobState, counters: JobCounters) -> None:
@@ -115,7 +122,7 @@ class JobCheck:
         if self._settings.again and not self._given:
             summary.why = "nothing was run or deleted: --again was given no items"
         elif counters.items:
-            is_another = self._records.notes(state).is_of_another(self._command.digest)
+            is_another = self._records.notes(state).has_other_command(self._command.digest)
             by_whom = ", by another CMD" if is_another else ""
             done = count(counters.done, "item was", "items were")
             failed = f", and {summary.failed} failed" if summary.failed else ""

@@ -1,4 +1,7 @@
-"""The items that one member gives to a job, in a temporary file. They can be published while more of them arrive."""
+"""Buffers the input items that one process contributes to a shared batch job, in a temporary file.
+
+The upload of the items to the server can begin before the whole input has been read.
+"""
 
 from __future__ import annotations
 
@@ -27,10 +30,13 @@ CREATE TABLE fresh (id BLOB PRIMARY KEY) WITHOUT ROWID
 class JobInput:
     """The work items that one process contributes to a shared batch job, buffered in a temporary file.
 
-    ``lines`` are the items, without their line ends; empty ones are ignored. If ``is_complete`` is False, another
-    thread may `add` more items until it calls `finish`. The file is deleted with this object, or when the process ends.
-    The environment variables SQLITE_TMPDIR and TMPDIR choose its folder. Raises `Misuse` if a line is not a valid item,
-    and `HoldfastError` if the file cannot be written.
+    ``lines`` are the items, without their line ends. Empty lines are ignored. If ``is_complete`` is False, another
+    thread may `add` more items until it calls `finish`.
+
+    The file is a temporary SQLite database, so the environment variables SQLITE_TMPDIR and TMPDIR choose its folder. It
+    is deleted when this object is garbage-collected or the process ends.
+
+    Raises `Misuse` if a line is not a valid item, and `HoldfastError` if the file cannot be written.
     """
 
     def __init__(self, lines: Iterable[bytes] = (), *, is_complete: bool = True) -> None:
@@ -145,8 +151,8 @@ class JobInput:
         return self.position(id) is not None
 
     def position(self, id: str) -> int | None:
-        """Return the position of the item ``id`` in this process's input to a batch job, counted from 0. Return
-        None if there is no such item.
+        """Return the index of an item among this process's input items, counted from 0. Return None
+        if no item has this ``id``.
         """
         with self._changed:
             row = self._db.execute("SELECT position FROM item WHERE id = ?", (bytes.fromhex(id),)).fetchone()
@@ -155,10 +161,10 @@ class JobInput:
     # The following methods work on all items at once, and are for use after the whole input has been read.
 
     def fingerprints(self, partitions: int) -> list[InputFingerprint]:
-        """Return one fingerprint for each partition, when this input's items are divided into
-        ``partitions`` partitions.
+        """Return a fingerprint of this process's input items for each partition of the batch job.
 
-        A fingerprint consists of the number of items in the partition, and a digest of their ids.
+        ``partitions`` is the number of partitions. A fingerprint consists of the number of items in the partition,
+        and a digest of their ids.
         """
         if len(self._fingerprints) != partitions:
             self._fingerprints = [
@@ -171,8 +177,9 @@ class JobInput:
         return (row[0] for row in rows)
 
     def items_except(self, known: Iterable[bytes], partition: int, partitions: int) -> Iterator[JobItem]:
-        """Return the input items that fall into ``partition``, one of the job's ``partitions`` parts, except those
-        whose ids are in ``known``.
+        """Return the input items that belong to ``partition``, except those whose ids are in ``known``.
+
+        ``partitions`` is the total number of partitions into which the job's items are divided.
         """
         ids = [(id,) for id in known]
         with self._writing():
@@ -218,10 +225,10 @@ class JobInput:
             return [one for one in range(partitions) if execute(query, id_range(one, partitions)).fetchone()]
 
     def next_block(self, partition: int, partitions: int) -> list[JobItem]:
-        """Return the next block of a batch job's input items that belong to ``partition`` and have not been
-        uploaded to the server yet.
+        """Return the next group of input items to upload to the server for one ``partition`` of a batch job.
 
-        ``partitions`` is the total number of partitions. The list is empty if no such items are left.
+        ``partitions`` is the total number of partitions. Return an empty list if the partition
+        has nothing left to upload.
         """
         with self._changed:
             rows = self._db.execute(
@@ -233,8 +240,9 @@ class JobInput:
         return []
 
     def mark_published(self, items: Sequence[JobItem]) -> None:
-        """Record that these input items have been uploaded to the job's shared storage, by this process or another.
-        `next_block` then no longer returns them for upload.
+        """Record that these input items are now on the server, so that they are not uploaded again.
+
+        It does not matter whether this process or another one uploaded them.
         """
         ids = [(bytes.fromhex(one.id),) for one in items]
         with self._writing():

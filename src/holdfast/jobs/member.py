@@ -1,4 +1,6 @@
-"""A member of a job: it joins, publishes its input, and takes part until the whole job is finished."""
+"""One worker process of a shared batch job. It joins the job, uploads its input items to the server, and runs its share
+of all items until the job is finished.
+"""
 
 from __future__ import annotations
 
@@ -72,8 +74,8 @@ class JobMember:
         self._error: BaseException | None = None
         self._printer = printer
         self._counters: JobCounters | None = None  # This is the job's progress as it was last read from the engine.
-        # `_known` is the last reading of the job's progress that was taken while no process was adding items. A
-        # partition that was finished in that reading stays finished, so it need not be read again.
+        # This caches the job's progress counters, so that finished partitions need not be read again. It is None while
+        # any process is adding items, because a finished partition could then get new work.
         self._known: JobCounters | None = None
         self._most_items = 0  # the largest number of items that the engine has reported for this job
         self._summary = JobSummary(records.job, "finished", member=owner)
@@ -154,8 +156,11 @@ class JobMember:
             self._publisher.had_dead = any(one.failed for one in before.counters)
             notes = self._records.notes(self._partitions.state)
             self._runner.earlier.load(notes)
-            if before.done and notes.is_of_another(self._command.digest):
-                self._tell(f"another CMD has run for {before.done} items; this one runs for those that are left")
+            if before.done and notes.has_other_command(self._command.digest):
+                self._tell(
+                    f"this job was started with another CMD, and {before.done} items are already done; your CMD "
+                    "runs only for those that are left"
+                )
             for thread in threads:
                 _start(thread)
             self._follow()
@@ -172,15 +177,17 @@ class JobMember:
         state = self._partitions.state
         counters = self._records.count(state)
         if self._summary.status == "finished" and self._runner.is_unused and counters == before:
-            # This process ran nothing and the job's counts did not change, so the job was already finished when it
-            # joined. It could not tell earlier, because it checked its input for new items only after joining.
+            # Nothing was run and no counter changed, so the job was already finished before this process joined. That
+            # only became clear after joining, when the input turned out to contain no new items.
             self._check.report_finished(state, counters)
         else:
             summarize(self._summary, self._records, state, counters)
 
     def _note_failures(self) -> None:
-        """Save the ids of any new items whose failure has stopped the batch job. A later run can then skip these items
-        if they have been removed from its input.
+        """Save on the server which failed items have stopped the batch job, unless they are already saved.
+
+        These items stay queued in the job. If the user removes them from the input, this record
+        lets a later run skip them.
         """
         failed = self._runner.stopped_by
         codes = {id: failed.pop(id) for id in list(failed)}
@@ -229,7 +236,10 @@ class JobMember:
             except (Unavailable, OutcomeUnknown) as trouble:
                 if monotonic() > answered + OUTAGE_S:
                     raise
-                self._tell(f"the engine does not answer, going on without it: {trouble}")
+                self._tell(
+                    "the server does not answer; this process keeps working and will ask again for the job's "
+                    f"progress: {trouble}"
+                )
                 delay_s = LOOK_MAX_S
             rest_s = (monotonic() - began) * (1 / LOOK_SHARE - 1)
             with contextlib.suppress(queue.Empty):
@@ -243,13 +253,13 @@ class JobMember:
         state, before = self._records.state(), self._partitions.state
         if state is None:
             raise HoldfastError(
-                f"the engine has lost job {self._records.job!r}: its stored state is gone, so run the job again "
-                "with its input"
+                f"the server has lost job {self._records.job!r}: its stored state is gone, so run the job "
+                "again and supply its input again"
             )
         if state.generation != before.generation:
             if not self._publisher.is_done:
                 raise HoldfastError(
-                    f"job {self._records.job!r} was started again by another run before this process had "
+                    f"job {self._records.job!r} was started again by another process before this one had "
                     "finished submitting its input: run this command again"
                 )
             return None
@@ -271,8 +281,9 @@ class JobMember:
             is_over = not counters.unfinished
         if is_over and counters.items < self._most_items:
             raise HoldfastError(
-                f"the engine has lost {self._most_items - counters.items:,} items of job {self._records.job!r}, "
-                "which may not have run: run the job again with its input"
+                f"the server has lost {self._most_items - counters.items:,} items of job "
+                f"{self._records.job!r}, and these items may not have run: run the job again and supply its "
+                "input again"
             )
         self._known = None if publishing else counters
         if self._show is not None:
@@ -281,11 +292,11 @@ class JobMember:
         return None if is_over else counters
 
     def _judge_failures(self, publishing: bool) -> None:
-        """Decide which of the items that failed in an earlier run of the batch job to run again. Items that the user
-        has since removed from the input are skipped.
+        """Decide which previously failed items of the batch job to retry. Those that the user has removed
+        from the input are skipped.
 
-        The decision needs the complete input, so it is postponed while any process is still adding items.
-        ``publishing`` says whether the server lists such a process.
+        ``publishing`` is True if some process is still adding items. The decision is then postponed, because
+        it needs the complete input.
         """
         earlier = self._runner.earlier
         if publishing or not self._publisher.is_done:
@@ -294,11 +305,13 @@ class JobMember:
             earlier.decide(self._records.notes(self._partitions.state), self._partitions.state)
 
     def _count(self, known: JobCounters | None) -> JobCounters:
-        """Read the batch job's progress counters from the server, and return them. Also reload any partition of this
-        process that the counters show to be out of date.
+        """Read the batch job's progress counters from the server, and return them.
 
-        A partition is out of date if items were added to it, or if the server has lost some of its records. ``known``
-        is an earlier result of this method, or None. Partitions that it shows as finished are not read again.
+        ``known`` is an earlier result of this method, or None. Partitions that were already finished in
+        ``known`` are not read again.
+
+        The counters may show that a partition has new items, or that the server has lost some of its results. If this
+        process owns that partition, it is reloaded.
         """
         done_here = {part: part.done for part in list(self._partitions.owned.values())}
         self._counters = counters = self._records.count(self._partitions.state, known)

@@ -1,6 +1,9 @@
-"""What the members of a job write down beside its state: its command, and failures that no longer count.
+"""Extra data that the processes of a batch job store on the server, next to the job's main state.
 
-Members of older releases neither read nor change these notes.
+It records which command the job was started with, and which items have failed. It also lists the failed items that are
+skipped because the user removed them from the input.
+
+Older releases of holdfast neither read nor change this data.
 """
 
 from __future__ import annotations
@@ -16,10 +19,10 @@ MOST_IDS = 2000
 
 
 class JobNotes(NamedTuple):
-    """Extra data stored beside a batch job's state: the command with which the job began, and
+    """Extra data stored beside a batch job's state: a digest of the command line that the job was started with, and
     the items that have failed.
 
-    The data applies to one generation of the job. A new generation begins when a finished job is run again.
+    The data is discarded when a finished job is run again from scratch. ``generation`` counts these restarts.
     """
 
     generation: int
@@ -57,32 +60,39 @@ class JobNotes(NamedTuple):
         """Encode this record of a job's command and failed items as JSON for storage."""
         return json.dumps(self._asdict()).encode()
 
-    def is_of_another(self, command: str) -> bool:
-        """Return whether the job was started with a different command than the one whose digest is ``command``. Return
-        False if the job's command is unknown.
+    def has_other_command(self, command: str) -> bool:
+        """Return whether the job was started with a different command line.
+
+        ``command`` is the digest of the command line to compare with. Return False if the
+        job's original one is unknown.
         """
         return self.command not in ("", command)
 
     def left_out(self, state: JobState) -> frozenset[str]:
-        """Return the ids of a batch job's items that failed in an earlier run, and that are not retried because they
-        are not in the input of the current run.
+        """Return the ids of the items that the current run of a batch job skips.
+
+        These items failed in an earlier run, and the user has since removed them from the input.
         """
         return frozenset(self.unlisted or ()) if self.session == state.session else frozenset()
 
     def with_failures(self, codes: Mapping[str, int]) -> JobNotes:
-        """Return a copy of this record of a batch job, with more failed items added to it.
+        """Return a copy of this object that also lists the items in ``codes`` as having failed
+        and stopped the batch job.
 
-        ``codes`` maps the id of each item whose failure stopped the job to the exit code of its command.
+        ``codes`` maps each item's id to the exit code of its command.
         """
         return self._replace(failed=dict(list({**self.failed, **codes}.items())[-MOST_IDS:]))
 
     def compared(self, session: int, dead: Iterable[str], is_wanted: Callable[[str], bool]) -> JobNotes:
-        """Find the previously failed items of a batch job that are no longer in its input. Return a copy of this record
-        with their ids in ``unlisted``.
+        """Work out which failed items of a batch job to skip. Return a copy of this object with their ids
+        in the field ``unlisted``.
 
-        ``dead`` has the ids on the job's dead-letter list. ``is_wanted(id)`` returns whether this process still wants
-        to run that item. ``session`` identifies the current run of the job. An item counts as unlisted only if no
-        process in that run has wanted it.
+        The candidates are the items that stopped the job, and the ids in ``dead``, the job's dead-letter
+        list. ``is_wanted(id)`` returns whether this process wants to retry an item, usually because the
+        item is still in its input.
+
+        Each process calls this with the same ``session``, the number of the job's current run. An item is skipped only
+        if none of them wants to retry it.
         """
         if self.session == session and self.unlisted is not None:
             candidates = self.unlisted

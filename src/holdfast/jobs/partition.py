@@ -1,4 +1,8 @@
-"""One partition of a job as its owner sees it: the items to run next, and the cell that records outcomes."""
+"""One partition of a batch job's items, in the process that currently owns it.
+
+The owner loads the items from the server, hands them to its worker threads, and records on the server which
+items succeeded or failed.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +49,7 @@ class OwnedPartition:
         # items may be started then.
         self.closing = False
         self.load_at = 0.0  # when to check the server for more items of this partition; infinity if none are left
-        # How many blocks (stored groups of items) this partition had when it was last read from the engine.
+        # The server stores a partition's items in groups called blocks. This is the number of blocks at the last read.
         self.blocks = 0
         # This is True if the partition's previous owner died before it could hand the partition over.
         self.inherited = False
@@ -62,7 +66,7 @@ class OwnedPartition:
 
     @property
     def lost(self) -> bool:
-        """Whether the lease of the partition has ended."""
+        """Whether this process no longer owns the partition, because its lease was lost or released."""
         return self.lease.state in ("LOST", "RELEASED")
 
     @property
@@ -74,8 +78,9 @@ class OwnedPartition:
 
     @property
     def is_open(self) -> bool:
-        """Whether this process has opened the partition's stored results for writing. It does so in the first call of
-        `load`, and can record the outcomes of items only after that.
+        """Whether this process has registered with the server as the writer of this partition's results.
+
+        The first call of `load` that finds stored items does that. No results can be recorded before.
         """
         return self._opened is not None
 
@@ -89,27 +94,29 @@ class OwnedPartition:
         return not (self._fresh or self._retries or self.active) and self.load_at == NEVER_S
 
     def due_at(self, count: int) -> float:
-        """Return the `time.monotonic` time at which this partition next needs to load more items or retry a failed one.
+        """Return the `time.monotonic` time at which a worker thread next has to load items of this
+        partition or retry a failed one.
 
-        No items are loaded while at least ``count`` of them are in memory.
+        Loading is needed only when fewer than ``count`` items are queued in memory.
         """
         load_at = self.load_at if self.needs_block(count) else NEVER_S
         return min(load_at, self._retries[0][0] if self._retries else NEVER_S)
 
     def needs_block(self, count: int) -> bool:
-        """Return whether to load another block of this partition's items from the engine.
+        """Return whether to fetch more of this partition's job items from the server.
 
-        That is the case if fewer than ``count`` are in memory, no load is in progress, and not
-        too many items await a retry.
+        That is so if fewer than ``count`` items are queued in memory and no fetch is in progress. Fetching also pauses
+        while `WAITING` or more failed items are waiting for a retry.
         """
         return not self.loading and len(self._fresh) < count and len(self._retries) < WAITING
 
     def take(self, count: int, room: int, now: float) -> tuple[list[JobItem], int]:
-        """Take up to ``count`` items to pass to one run of the job's command. Return them, and how
-        often they were tried before.
+        """Take up to ``count`` items to pass to one run of the job's command. Return the items and
+        a number of earlier tries.
 
-        Several items are returned only if they fit into ``room`` bytes of the command line (see `JobCommand.room`). An
-        item that failed before is returned alone, so that it cannot make other items fail.
+        An item that failed before is returned alone, so that it cannot make other items fail. For new items,
+        the number of tries is 0. Several are returned only if they fit into ``room`` bytes of the command
+        line (see `JobCommand.room`).
         """
         if self._retries and self._retries[0][0] <= now:
             _, tries, item = heapq.heappop(self._retries)
@@ -119,9 +126,7 @@ class OwnedPartition:
         return take_batch(self._fresh, count, room), 0
 
     def add(self, items: Sequence[JobItem]) -> None:
-        """Append ``items``, which were just loaded from the engine, to this partition's queue of
-        job items waiting to be run.
-        """
+        """Queue a batch job's ``items`` for the worker threads, after they have been loaded from the server."""
         self._fresh.extend(items)
         if self._loaded < self.blocks:
             self.load_at = 0.0
@@ -141,11 +146,13 @@ class OwnedPartition:
     # The following methods send requests to the engine.
 
     def load(self, state: JobState) -> list[JobItem]:
-        """Fetch the next block of this partition's work items from the server, and return those
-        that still have to be run.
+        """Fetch the next group of this partition's items from the server, and return those that still have to be run.
 
-        The first call also fences off earlier owners of the partition, so that they can no longer record results.
-        Raises `StaleToken`, `LeaseLost` or `Unavailable`.
+        ``state`` is the batch job's shared state. It says, for example, whether the user has
+        asked to retry failed items.
+
+        The first call also registers this process as the writer of the partition's results. The server then refuses
+        writes from earlier owners. Raises `StaleToken`, `LeaseLost` or `Unavailable`.
         """
         with self._lock:
             if self._opened is None:
@@ -190,11 +197,14 @@ class OwnedPartition:
         return [one._replace(failed="!" + one.id in failures) for one in left if one.id not in dead]
 
     def record(self, done: Sequence[JobItem], outcome: CommandOutcome, tries: int) -> Iterator[int]:
-        """Record on the server that the job's items in ``done`` have succeeded.
+        """Save on the server that the job's items in ``done`` have succeeded.
 
-        The records are written in batches, and the size of each batch is yielded once it is written. Each record
-        includes the item's output from ``outcome``, if any, and the number of ``tries``. If an item is already recorded
-        as done, that record is kept. Raises `StaleToken` or `LeaseLost` if this process has lost the partition.
+        ``outcome`` is the result of the one command that processed them all, and may have an output for each
+        item. ``tries`` is the number of attempts, the same for all items. An item that is already saved as
+        done keeps its earlier result.
+
+        The items are written in batches. The size of each batch is yielded once it is written. Raises `StaleToken` or
+        `LeaseLost` if this process no longer owns their partition.
         """
         changes: list[Change] = []
         for number, one in enumerate(done):
@@ -227,10 +237,10 @@ class OwnedPartition:
             self._settle([item], self._counters._replace(failed=self._counters.failed + 1), changes)
 
     def _settle(self, items: Sequence[JobItem], counters: PartitionCounters, changes: Sequence[Change]) -> None:
-        """Record on the server that a job's ``items`` are finished. Their results (``changes``) and the partition's
-        progress ``counters`` are saved in one write.
+        """Save on the server that a batch job's ``items`` are finished.
 
-        If this raises an error, this object must not be used again.
+        ``changes`` are the key-value updates that store the items' results. They are written atomically with the new
+        progress ``counters``. After an error, this `OwnedPartition` must not be used again.
         """
         for one in items:
             left = self._left[one.block]
@@ -247,10 +257,10 @@ class OwnedPartition:
         self._counters = counters
 
     def hand_over(self) -> None:
-        """Record on the engine that this process gives up the partition on purpose, so that the next owner
-        does not assume that it died.
+        """Record on the server that this process gives up its partition of a batch job on purpose. The next owner then
+        knows that this process did not crash.
 
-        Raises `StaleToken` or `LeaseLost`.
+        Raises `StaleToken` or `LeaseLost` if this process no longer owns the partition.
         """
         with self._lock:
             if self._opened is not None and self._counters.owner:
@@ -273,7 +283,7 @@ class OwnedPartition:
                 self._reopen()
 
     def _reopen(self) -> None:
-        """Reopen the stored record of this partition's results for writing, retrying until the server answers again.
+        """Register this process again as the writer of the partition's results, retrying until the server answers.
 
         Raises `LeaseLost` if this process's lease on the partition expires first.
         """
@@ -287,6 +297,6 @@ class OwnedPartition:
                 pass
         job = self._records.job
         raise LeaseLost(
-            f"the lease on partition {self.partition} of job {job!r} expired while the engine did not answer, "
+            f"the lease on partition {self.partition} of job {job!r} expired while the server did not answer, "
             "so this process can no longer record results for that partition"
         )

@@ -1,6 +1,7 @@
-"""The partitions of a job that one member owns, and the queue of work in them.
+"""Keeps track of the partitions of a batch job that this process owns, and hands their items to worker threads.
 
-Threads of the library add and remove partitions, and worker threads take work. One lock protects all of it.
+holdfast's background threads add and remove partitions, while the worker threads ask for their next task. One mutex
+protects all of this state.
 """
 
 from __future__ import annotations
@@ -27,10 +28,11 @@ RELOAD_S = 1.0
 
 
 class WorkerTask(NamedTuple):
-    """A unit of work for a worker thread of a batch job: either run the command for some items of a partition,
-    or load more of its items.
+    """A task for a worker thread of a batch job. The job's items are divided into partitions, and each task
+    concerns one ``partition``.
 
-    Empty ``items`` means that the thread has to load items. ``tries`` is how many times the items were tried before.
+    Normally, the thread runs the job's command on ``items``. ``tries`` is how many times they were tried before. If
+    ``items`` is empty, the thread instead loads more items of the partition from the server.
     """
 
     partition: OwnedPartition
@@ -39,10 +41,11 @@ class WorkerTask(NamedTuple):
 
 
 class OwnedPartitions:
-    """The partitions (shares of the items) of a batch job that this process owns, and the commands
-    that are running for them.
+    """A registry of the partitions of a batch job that this process owns. Each partition is a
+    subset of the job's items.
 
-    ``state`` is the job's shared state as this process last read it.
+    The registry also tracks which commands are running for each partition. ``state`` is the job's shared state as
+    this process last read it.
     """
 
     def __init__(self, records: JobRecords, owner: str) -> None:
@@ -60,9 +63,11 @@ class OwnedPartitions:
     # The following methods handle partitions that this process gains or loses.
 
     def add(self, partition: int, lease: Lease, has_work: bool) -> None:
-        """Record that this process now owns ``partition``, a share of the batch job's items, under ``lease``.
+        """Record that this process has acquired a ``lease`` on a ``partition`` of the batch
+        job's items, and now owns it.
 
-        If ``has_work`` is false, no items of the partition are loaded until `reload` is called.
+        ``has_work`` says whether the partition may have items to run. If not, worker threads ignore it until
+        `reload` announces new items.
         """
         with self._changed:
             if not self.stopping:
@@ -98,10 +103,11 @@ class OwnedPartitions:
             )
 
     def discard(self, part: OwnedPartition) -> None:
-        """Stop working on ``part``, one partition of a batch job's items. This is called when this process has lost its
-        lease on the partition, or the server has lost the partition's data.
+        """Stop the commands that are running for ``part``, a partition of a batch job, and drop its in-memory state.
 
-        If the lease is still held and the job is not stopping, the partition is loaded again after a short delay.
+        There are two reasons to call this. If this process has lost its lease on the partition, it gives the
+        partition up. If the server has lost the partition's data, the partition is loaded again after a short delay,
+        unless the job is stopping.
         """
         with self._changed:
             part.closing = True
@@ -139,8 +145,9 @@ class OwnedPartitions:
     def next_task(self, count: int, room: int) -> WorkerTask | None:
         """Wait for the next task for a worker thread, and return it. Return None if this process is leaving the job.
 
-        A task is either to run a batch of items, or to load more items. A batch has at most ``count`` items, and more
-        than one only if together they fit into ``room`` bytes. Call `task_done` when the task is done.
+        A task is either to run a batch of items, or to load more items. ``count`` limits the number of items
+        in a batch, and ``room`` limits their size in bytes. A single item may exceed ``room``. Call
+        `task_done` when the task is done.
         """
         with self._changed:
             while not self.stopping:
@@ -215,8 +222,9 @@ class OwnedPartitions:
             self._changed.notify_all()
 
     def hurry(self) -> None:
-        """Make `hand_over` give up partitions at once, instead of waiting for their running commands to finish. A
-        signal handler may call this.
+        """Stop waiting for running commands before parts of the batch job are handed over to other processes.
+
+        From now on, `hand_over` gives up a partition at once. A signal handler may call this.
         """
         self._hurries = True
 

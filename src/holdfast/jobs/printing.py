@@ -1,4 +1,8 @@
-"""Printing what the command of a job writes: whole for each run of the command, or in the order of the input."""
+"""Prints the output of the commands that a batch job runs in parallel, without mixing it up.
+
+Each command's output is printed in one piece. `OutputPrinter` prints it as soon as the command ends. `OrderedPrinter`
+holds it back, to print the outputs in the order of the input items.
+"""
 
 from __future__ import annotations
 
@@ -50,8 +54,9 @@ class OutputPrinter:
     def show(self, output: CapturedOutput, items: Sequence[JobItem], *, is_last: bool) -> None:
         """Print the captured ``output`` of one run of the job's command, which processed ``items``.
 
-        ``is_last`` is False if these items will be retried. If the command left background processes, their later
-        output is printed at the end. Raises OSError if the output cannot be written.
+        The keyword argument ``is_last`` says whether this was the last attempt for these items, with no retry to
+        follow. If the command left background processes, their later output is printed at the end. Raises OSError if
+        the output cannot be written.
         """
         is_late = output.settle()
         with self._lock:
@@ -93,8 +98,8 @@ class OrderedPrinter(OutputPrinter):
         self._given = given
         self._held = tempfile.TemporaryFile("a+b", buffering=0)  # noqa: SIM115 - it is open as long as this object lives
         self._size = 0
-        # For each input item, by position, these arrays hold the offset and the size of its command's output in the
-        # temporary file. The size is -1 until the item has output.
+        # These arrays locate each item's output in the temporary file, by offset and size. The index is the item's
+        # position in the input. A size of -1 means that the output has not arrived yet.
         self._starts, self._sizes = array("q"), array("q")
         # This lists the offset and size, in the temporary file, of each output that has no place in the input order,
         # for example because its item came from another process. These outputs are printed last.
@@ -112,8 +117,10 @@ class OrderedPrinter(OutputPrinter):
             self._place(start, stdout.printed, item.id)
 
     def hold(self, output: bytes, id: str) -> None:
-        """Hold back the ``output`` of the job's item ``id``, and print it once the outputs of all earlier items of
-        the input have been printed.
+        """Buffer the ``output`` of one job item, and print it once the outputs of all earlier
+        input items have been printed.
+
+        ``id`` identifies the item.
         """
         with self._lock:
             start = self._size

@@ -1,4 +1,9 @@
-"""The thread of a member that publishes its input, and then compares the input with the items that failed before."""
+"""Uploads one process's input items to the server, where all processes of a batch job can read them. This
+runs in a background thread.
+
+Afterwards, it checks which previously failed items are missing from the input. The job skips
+those instead of retrying them.
+"""
 
 from __future__ import annotations
 
@@ -27,8 +32,10 @@ class InputPublisher:
     """An uploader that stores one process's input items for a batch job on the server, where all
     processes of the job can read them.
 
-    ``is_done`` is True once all items are stored. If ``retries_dead`` is true, all items that have failed permanently
-    are to be retried, even those that are not in this process's input.
+    ``is_done`` is True once all items are stored.
+
+    The uploader also tells the job which previously failed items to retry. Normally these are the ones in this
+    process's input. With ``retries_dead``, it asks for all items on the job's dead-letter list.
     """
 
     def __init__(self, records: JobRecords, given: JobInput, partitions: OwnedPartitions, retries_dead: bool) -> None:
@@ -41,8 +48,10 @@ class InputPublisher:
 
     @contextlib.contextmanager
     def announced(self) -> Generator[None]:
-        """Hold a lease during the ``with`` block that tells the job's other processes that this one
-        is still adding input items.
+        """Tell the job's other processes that this one is still adding input items, for the
+        duration of a ``with`` block.
+
+        This is done by holding a lease that they can see.
         """
         lease = self._records.publishers().join(ttl_s=self._records.ttl_s)
         try:
@@ -86,8 +95,9 @@ class InputPublisher:
             self._repeat(lambda: publisher.publish(self._partitions.state, self._may_go_on, self._partitions.reload))
 
     def _compare_failures(self) -> None:
-        """Compare the items that failed earlier in this batch job with the current input, and record which of them the
-        user has since removed from the input.
+        """Record on the server which previously failed items of the batch job are missing from the current input.
+
+        The job skips these items instead of retrying them.
         """
         records, state = self._records, self._partitions.state
         dead = [one.id for one, _ in dead_items(records)] if self.had_dead else []
@@ -97,7 +107,7 @@ class InputPublisher:
     def _is_wanted(self, id: str) -> bool:
         """Return whether to retry the item ``id``, which failed in an earlier run of the batch job.
 
-        It is retried if it is in this process's input, or if the user asked to retry all failed items.
+        It is retried if the user gave it to this process as input again, or asked to retry all failed items.
         """
         return self._retries_dead or self._given.has(id)
 

@@ -1,4 +1,9 @@
-"""Publishing the items of a job: members add what is missing, and the owners of partitions read it in blocks."""
+"""Functions that upload a batch job's input items to the server, and read them back.
+
+Each process of the job uploads those of its items that the server does not have yet. The items are
+split into partitions, and each partition is stored in numbered blocks. The process that owns a
+partition reads it one block at a time.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +19,10 @@ from .state import JobCounters, JobState, PublishedInput
 
 
 def is_published(records: JobRecords, state: JobState, counters: JobCounters, given: JobInput) -> bool:
-    """Return whether all items of this process's input (``given``) are already stored on the
-    engine as part of the job.
+    """Return whether the server already has every item in ``given``, the input that this process read for a batch job.
+
+    ``records`` gives access to the job's stored data. ``state`` and ``counters`` are the job's state and item
+    counts, as last read from there.
     """
     return not any(
         any(_missing(records, state, partition, counters.published[partition], given))
@@ -30,11 +37,14 @@ def publish(
     may_go_on: Callable[[], bool],
     on_published: Callable[[int], None],
 ) -> None:
-    """Store the items of this process's input (``given``) on the engine, so that every process of the job can run them.
+    """Upload a batch job's input items to the server, so that all processes of the job can work on them.
 
-    The input must have been read completely. Items that are already stored are skipped. ``on_published(partition)`` is
-    called after items were added to a partition. The function returns early when ``may_go_on()`` returns False. If it
-    raises `StaleToken`, `LeaseLost`, `Unavailable` or `OutcomeUnknown`, call it again to store the rest.
+    ``given`` holds the items, and must have been read to its end. Items that the server already has are skipped.
+    ``on_published(partition)`` is called after items were added to a partition. The upload stops early if
+    ``may_go_on()`` returns False.
+
+    If the upload raises `StaleToken`, `LeaseLost`, `Unavailable` or `OutcomeUnknown`, call
+    `publish` again to upload the rest.
     """
     lease = _lock(records, may_go_on)
     if lease is not None:
@@ -49,13 +59,15 @@ def publish(
 
 
 class StreamPublisher:
-    """A publisher that stores a job's items on the engine in increments, while the input is still being read."""
+    """An uploader that sends a batch job's items to the server as they arrive, without
+    waiting for the end of the input.
+    """
 
     def __init__(self, records: JobRecords, given: JobInput) -> None:
         self._records = records
         self._given = given
-        # The server stores each partition's items in numbered blocks. This maps each partition to the last block that
-        # has been read back, in order to mark its items as already uploaded in this process's input (`given`).
+        # The server stores each partition's items in numbered blocks. For each partition, this is the number of the
+        # last block that this process has read or written.
         self._read: dict[int, int] = {}
 
     def publish(self, state: JobState, may_go_on: Callable[[], bool], on_published: Callable[[int], None]) -> None:
@@ -88,9 +100,10 @@ class StreamPublisher:
             self._read[partition] = number
 
     def _blocks(self, state: JobState, partition: int) -> Iterator[list[JobItem]]:
-        """Yield, in blocks, the input items of a batch job that still have to be uploaded to ``partition``.
+        """Yield the input items of a batch job that still have to be uploaded to ``partition``,
+        one block (list) at a time.
 
-        The caller must upload each block before asking for the next one, because the block is then marked as uploaded.
+        Upload each block before asking for the next one. Asking for the next block marks the previous one as uploaded.
         """
         while block := self._given.next_block(partition, state.partitions):
             yield block
@@ -115,11 +128,11 @@ def _lock(records: JobRecords, may_go_on: Callable[[], bool]) -> Lease | None:
 def read_block(
     records: JobRecords, state: JobState, partition: int, number: int
 ) -> tuple[PublishedInput, list[JobItem]]:
-    """Read block ``number`` of a batch job's input items for one partition. Each partition stores its items
-    in blocks, numbered from 1.
+    """Read one block of a batch job's input items from the server.
 
-    Return a summary of the partition's whole input, and the list of items in the block. The list is empty
-    if there is no such block.
+    The items of each ``partition`` are stored in blocks, and ``number`` counts these from 1. Return a pair:
+    the partition's totals, such as its number of blocks, and the items in the block. The list of items is
+    empty if there is no such block.
     """
     found = records.input_cell(state, partition).read([str(number)])
     data = found.entries.get(str(number))
@@ -127,10 +140,10 @@ def read_block(
 
 
 def _add(opened: OpenCell, missing: Iterator[list[JobItem]], may_go_on: Callable[[], bool]) -> bool:
-    """Upload input items of a batch job to one partition, and return whether any were stored.
+    """Upload more input items to one partition of a batch job, and return whether any were stored.
 
-    ``missing`` yields blocks of items that the server does not have yet. They are appended to ``opened``, the
-    partition's stored input. Stop early if ``may_go_on()`` returns False.
+    The argument ``opened`` is the partition's item list on the server, opened for writing. The iterator ``missing``
+    yields the new items in blocks. The upload stops early if ``may_go_on()`` returns False.
     """
     before = published = PublishedInput.load(opened.value)
     for block in missing:
@@ -145,10 +158,10 @@ def _add(opened: OpenCell, missing: Iterator[list[JobItem]], may_go_on: Callable
 def _differing(
     state: JobState, published: Mapping[int, PublishedInput] | Sequence[PublishedInput], given: JobInput
 ) -> Iterator[int]:
-    """Compare this process's input for a batch job (``given``) with the items already stored on the server
-    (``published``), and yield the number of each partition in which they differ.
+    """Yield the numbers of a batch job's partitions for which this process has different items than the server.
 
-    Partitions for which ``given`` has no items are skipped.
+    The job's items are split into ``state.partitions`` partitions. ``given`` is this process's input. ``published``
+    summarizes what the server has in each partition. A partition is skipped if this process has no items for it.
     """
     for partition, fingerprint in enumerate(given.fingerprints(state.partitions)):
         if fingerprint.items and fingerprint != published[partition].fingerprint:
@@ -158,8 +171,10 @@ def _differing(
 def _missing(
     records: JobRecords, state: JobState, partition: int, published: PublishedInput, given: JobInput
 ) -> Iterator[list[JobItem]]:
-    """Yield, in blocks, the items of this process's input (``given``) that belong to ``partition`` and are
-    not yet stored in the engine.
+    """Yield the items of one ``partition`` of a batch job that the server does not have yet, several in each list.
+
+    ``given`` holds the items that this process has read as input. ``published`` says how many blocks of
+    items the server already has.
     """
     numbers = range(1, published.blocks + 1)
     known = (bytes.fromhex(one.id) for n in numbers for one in read_block(records, state, partition, n)[1])

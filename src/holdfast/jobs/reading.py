@@ -1,4 +1,6 @@
-"""Reading the items of a job from stdin or a file, in a thread of its own, so that work can begin before the end."""
+"""Reads a batch job's items from stdin or a file. A background thread does this, so work can begin
+while input still arrives.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +17,11 @@ from .job_input import JobInput
 
 
 def start_reading(stream: IO[bytes], tell: Callable[[str], None], *, null: bool = False) -> JobInput:
-    """Start a thread that reads a batch job's items from ``stream``. Return at once the `JobInput` to
-    which that thread adds them.
+    """Start reading a batch job's items from ``stream`` in a background thread. Return a `JobInput` that
+    fills up as the thread reads.
 
-    An item is a line of text. With ``null``, an item ends at a NUL byte instead, and keeps all its other bytes.
-    ``tell`` is called with a warning about lines that look like mistakes.
+    Each line is one item. With ``null=True``, items are separated by NUL bytes instead, and all other bytes are kept.
+    ``tell`` is called with warnings about suspicious lines, such as one that ends with a space.
     """
     given = JobInput(is_complete=False)
     arguments = (given, _own_stream(stream), tell, null)
@@ -35,7 +37,11 @@ def _read(given: JobInput, stream: BufferedIOBase, tell: Callable[[str], None], 
             for lines in blocks:
                 given.add(lines)
     except Misuse as wrong:
-        error = wrong if null else Misuse(f"{wrong}; --null reads names that end with NUL bytes")
+        error = (
+            wrong
+            if null
+            else Misuse(f"{wrong}; if the input items are separated by NUL bytes, as from find -print0, use --null")
+        )
     except OSError as trouble:
         error = HoldfastError(f"the input cannot be read: {trouble.strerror}")
     except Exception as trouble:
@@ -74,7 +80,7 @@ def null_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
     last = b"".join(rest)
     if not has_null and b"\n" in last:
         raise Misuse(
-            "the input has line ends, but no NUL byte, although --null expects items separated by NUL bytes: "
-            "produce it with find -print0, or leave --null out"
+            "the input has newlines, but no NUL byte, although --null expects items separated by NUL bytes: "
+            "create the input with find -print0, or leave --null out"
         )
     yield [last]

@@ -1,16 +1,26 @@
-"""The cells in which an engine keeps a job.
+"""Reads and writes the data that a batch job keeps on the server: its state, its input items and their outcomes.
 
-A job has one cell of its own, and for each generation G and partition P a cell of input and one of outcomes:
+The data is kept in `Cell` objects. A cell stores one main value and any number of key-value entries, and only a
+lock's holder may write it.
 
-    each2:job:JOB          a `JobState`, and the entry "notes" with `JobNotes`; written under the lock each:job:JOB
-    each2:in:G:P:JOB       the published items. The entry N is the block N, and the value is a `PublishedInput`. Written
-                           by one publisher at a time, under the lock each:in:JOB
-    each2:done:G:P:JOB     the outcomes. The entry ID records the completion of an item, "!ID" its failure, and "#N"
-                           says that items of block N have failed. The value is `PartitionCounters`. Written only by
-                           the owner of the partition, under its lease
+A job has one cell for its state. Its items are split into partitions, and each partition has two more cells.
+In the names below, JOB is the job's name and P the partition. G is the generation, which rises when a
+finished job is run again.
 
-Entries are read by their keys, one block at a time, so no reply grows with the job. The name of the job comes last, so
-that no two jobs share a cell. The 2 in "each2" is the version of this layout.
+    each2:job:JOB        The job's state. Written under the lock each:job:JOB.
+                         main value     a `JobState`
+                         entry "notes"  a `JobNotes`
+    each2:in:G:P:JOB     The input items, in numbered blocks. Written under the lock each:in:JOB.
+                         main value     a `PublishedInput`
+                         entry "N"      the items of block number N
+    each2:done:G:P:JOB   The outcomes. Written only by the partition's owner, under its lease.
+                         main value     a `PartitionCounters`
+                         entry "ID"     the item with this id is completed
+                         entry "!ID"    the item with this id has failed
+                         entry "#N"     some items of block number N have failed
+
+Entries are read by key, for one block of items at a time, so replies do not grow with the job. The job's name comes
+last so that two jobs can never share a cell. The 2 in "each2" is the version of this layout.
 """
 
 from __future__ import annotations
@@ -68,12 +78,14 @@ class JobRecords:
         retry_dead: bool = False,
         command: str = "",
     ) -> tuple[JobState, Share]:
-        """Join the batch job as a worker process, creating the job if it does not exist. Return the job's state and
-        this process's share of the job's partitions.
+        """Join the batch job as a worker process, and create the job if it does not exist.
 
-        The callback ``join(state)`` does the actual joining, and returns that share. With ``again``, a finished job
-        that has no workers is started over. ``command`` is a hash of the command that this process runs; it is stored
-        if this call starts the job.
+        The job's items are split into partitions, which the workers divide among themselves. The callback
+        ``join(state)`` must add this process to the workers, and return the `Share` that tracks its partitions. Return
+        the job's state and that `Share`.
+
+        ``again=True`` starts a finished job over, if it has no workers. ``command`` is a hash of the command that this
+        process runs. It is stored if this call starts the job.
 
         Raises `Misuse` if the job exists with a different number of ``partitions``.
         """
@@ -118,8 +130,8 @@ class JobRecords:
     def stop(self, session: int, why: str) -> None:
         """Tell all processes that are working on the batch job to stop, and store the reason ``why``.
 
-        ``session`` identifies the run of the job that the caller wants to stop. This number increases whenever a
-        stopped or abandoned job is resumed. If it is no longer current, nothing is stopped.
+        ``session`` is the job's session number as the caller last saw it. The number rises each time a stopped or
+        abandoned job is resumed. If it has risen since, this call does nothing.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
@@ -129,17 +141,18 @@ class JobRecords:
                     opened.put(replace(state, stop=why).dump())
 
     def notes(self, state: JobState) -> JobNotes:
-        """Read the `JobNotes` of the batch job's current run: a hash of the command that it runs, and the input items
-        whose failure stopped the job, if any.
+        """Read the notes that are stored with a batch job: a hash of its command, and any items
+        whose failure has stopped it.
+
+        ``state`` is the job's state. It selects the run of the job that the notes must belong to.
         """
         return JobNotes.load(self._job_cell().read([NOTES]).entries.get(NOTES), state)
 
     def change_notes(self, state: JobState, change: Callable[[JobNotes], JobNotes]) -> None:
-        """Update the `JobNotes` stored with a batch job, which list its failed items and hold
-        a hash of its command line.
+        """Update the notes stored with a batch job, which hold its failed items and a hash of its command.
 
-        The function ``change`` takes the current `JobNotes` and returns the new ones. Nothing is changed if the job has
-        been restarted from scratch since ``state`` was read.
+        The function ``change`` takes the current `JobNotes` and returns the new ones. ``state`` is the job's state as
+        the caller last read it. If the job has been restarted from scratch since then, nothing is changed.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
@@ -148,7 +161,10 @@ class JobRecords:
                 opened.set(NOTES, change(notes).dump())
 
     def members(self, state: JobState) -> Partitions:
-        """Return the `Partitions` object that processes join in order to get a share of this job's partitions."""
+        """Return the group of processes that work on this batch job.
+
+        The group is a `Partitions` object, which divides the job's partitions among the processes that join it.
+        """
         return self.client.partitions(self._group_name, state.partitions, self.ttl_s)
 
     @property
@@ -183,8 +199,8 @@ class JobRecords:
             for generation, partitions in [(state.generation, state.partitions), *([state.old] if state.old else [])]:
                 self._delete_generation(generation, partitions)
             session = self.client.session
-            # Also delete the record of which process owns which of the job's partitions. It is stored under
-            # `group.address`, the name of the group that the job's processes join.
+            # The job's worker processes form a group that divides the work among them. Delete that
+            # group's data from the server too.
             group = member_turnstile(session.engine.capabilities, self._group_name, state.partitions, self.ttl_s)
             drive(session.call(session.engine.drop(group.address)))
             self._job_cell().drop()
@@ -192,9 +208,10 @@ class JobRecords:
     # The following methods read the progress of the partitions into which the job's items are divided.
 
     def count(self, state: JobState, known: JobCounters | None = None) -> JobCounters:
-        """Read how many items each partition of the job has, and how many of them are completed or have failed.
+        """Read how many items each partition of a batch job has, and how many of them are completed or have failed.
 
-        ``known`` is the result of an earlier call, if any. Partitions that it shows as finished are not read again.
+        ``state`` is the job's state, which says which run of the job to count. ``known`` is the result of an earlier
+        call, if any. Partitions that were finished in that result are not read again.
         """
         numbers = None if known is None else known.unfinished
         counters = dict(enumerate(known.counters)) if known is not None else {}
@@ -208,10 +225,11 @@ class JobRecords:
     def published(
         self, state: JobState, partitions: Sequence[int] | None = None
     ) -> Iterator[tuple[int, PublishedInput]]:
-        """Read how much input has been uploaded to each partition of a batch job. Return pairs of a partition number
-        and a `PublishedInput`, which has the count and digest of that partition's items.
+        """Read how many input items have been published, that is, uploaded, to each partition of a batch job.
 
-        ``state`` identifies the current run of the job. Only the given ``partitions`` are read, or all if that is None.
+        Return pairs of a partition number and a `PublishedInput`, which has the count and a hash of the
+        items. ``state`` is the job's state, which says which run of the job to read. If ``partitions`` is
+        None, all partitions are read.
         """
         return ((p, PublishedInput.load(value)) for p, value in self._values(self._input_name, state, partitions))
 
@@ -230,22 +248,27 @@ class JobRecords:
     # The following methods give access to the locks and cells (stored values) that make up a job.
 
     def lock(self, what: str) -> Lock:
-        """Return one of the batch job's two locks: ``what`` is "job" for the lock that protects its state, or "in" for
-        the lock that is held while adding input items.
+        """Return one of the batch job's two locks.
+
+        ``lock("job")`` protects the job's state. ``lock("in")`` is held while adding input items.
         """
         return self.client.lock(f"each:{what}:{self.job}", ttl_s=self.ttl_s)
 
     def input_cell(self, state: JobState, partition: int) -> Cell:
-        """Return the `Cell` in which the engine stores the input items of one partition of the job.
+        """Return a handle for reading and writing the input items that the server stores for one
+        ``partition`` of a batch job.
 
-        The items are stored in blocks, each as one key-value entry of the cell.
+        The items are stored in blocks, one key-value entry per block. ``state`` is the job's state, which says
+        which run of the job is meant.
         """
         return self.client.cell(self._input_name(state, partition))
 
     def outcome_cell(self, state: JobState, partition: int) -> Cell:
-        """Return the `Cell` in which the engine stores the outcomes for one partition of a job's items.
+        """Return a handle for reading and writing the outcomes that the server stores for one
+        ``partition`` of a batch job.
 
-        The cell has an entry for each item that was completed or has failed.
+        Each completed or failed item has a key-value entry there. ``state`` is the job's state, which says
+        which run of the job is meant.
         """
         return self.client.cell(self._outcome_name(state, partition))
 

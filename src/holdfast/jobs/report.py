@@ -1,4 +1,6 @@
-"""The settings of a member of a job, and its reports about the job."""
+"""Data classes for a process that works on a shared batch job: the process's settings, progress
+reports and final summary.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +17,13 @@ LISTED = 20
 class JobSettings:
     """The settings with which one process takes part in a shared batch job.
 
-    ``workers`` is how many commands it runs at once, and ``retry`` how many times a failed item is retried. With
-    ``keep_going``, an item that fails on every try goes on the dead-letter list instead of stopping the job. ``again``
-    reruns a finished job; ``retry_dead`` reruns only the items on its dead-letter list. A process without input waits
-    up to ``wait_s`` seconds for another one to supply items. If the job is finished, it waits only if
-    ``wait_finished`` is True.
+    * ``workers``: how many commands the process runs at once.
+    * ``retry``: how many times a failed item is retried.
+    * ``keep_going``: put an item that fails every try on the dead-letter list, instead of stopping the job.
+    * ``again``: rerun a finished job.
+    * ``retry_dead``: rerun only the items on the dead-letter list.
+    * ``wait_s``: how many seconds a process without input waits for another process to supply items.
+    * ``wait_finished``: wait for new items even if the job has already finished all its earlier ones.
     """
 
     workers: int
@@ -38,8 +42,8 @@ class JobSettings:
             raise Misuse(f"retry (the number of times to retry a failed item) must be 0 or more, not {self.retry}")
         if self.again and self.retry_dead:
             raise Misuse(
-                "--again runs the whole job again, and --retry-dead only its permanently failed items (dead "
-                "letters): give one of them, not both"
+                "--again runs the whole job again, while --retry-dead runs only its permanently failed items "
+                "(dead letters): give one of them, not both"
             )
 
 

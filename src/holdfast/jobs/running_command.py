@@ -1,4 +1,4 @@
-"""Running the command of a job for some items, and ending it together with all processes that it started."""
+"""Runs a batch job's command as a child process. Stopping the command also stops all processes that it started."""
 
 from __future__ import annotations
 

@@ -1,7 +1,10 @@
-"""Items in the code of a shell: in ``sh -c 'gzip {}'`` a name such as ``$(reboot)`` must stay a name.
+"""Prevents shell injection when a batch job substitutes an input item for ``{}`` in its command.
 
-The code then refers to a variable, whose value no shell reads as code. Where that is not certain, only items without
-special characters replace ``{}``, and all others are refused.
+For example, with the command ``sh -c 'gzip {}'``, a file named ``$(reboot)`` must be compressed, not executed. So the
+item is passed in a shell variable, and ``{}`` is replaced by a reference to that variable.
+
+Some scripts cannot be rewritten safely in this way. For those, only items without special characters may replace
+``{}``, and all other items are refused.
 """
 
 from __future__ import annotations
@@ -61,11 +64,12 @@ CASE = re.compile(r"\bcase\b")
 
 
 def protected(argv: Sequence[str]) -> tuple[tuple[str, ...], frozenset[int]]:
-    """Rewrite the command line ``argv`` so that an input item substituted for ``{}`` cannot be executed as shell code,
-    as it could in ``sh -c 'gzip {}'``.
+    """Rewrite the command line ``argv`` to prevent shell injection through ``{}``, the placeholder for an input item.
 
-    Return the equivalent command line, and the indexes of the arguments that could not be made safe. In those, only
-    items that match `PLAIN` (no special characters) may replace ``{}``.
+    For example, ``sh -c 'gzip {}'`` would otherwise execute the item ``$(reboot)``.
+
+    Return the new command line, and the indexes of any arguments that could not be made safe. The caller may insert an
+    item into such an argument only if the item has no special characters (see `PLAIN`).
     """
     found = _code(argv)
     if found is None:
@@ -81,12 +85,14 @@ def protected(argv: Sequence[str]) -> tuple[tuple[str, ...], frozenset[int]]:
 
 
 def _code(argv: Sequence[str]) -> tuple[str, int, bool] | None:
-    """Find the argument of a command line that is shell code and contains the placeholder ``{}``,
+    """Find the shell script in the command line ``argv`` that contains the placeholder ``{}``,
     as in ``sh -c 'gzip {}'``.
 
-    Return the shell's name, the index of that argument, and whether it is a local sh-like shell whose syntax holdfast
-    understands. Return None if there is no such argument. Code that consists only of ``{}`` does not count, because the
-    input items are then meant to be run as code.
+    Return None if there is none. Otherwise return the shell's name, the script's index in ``argv``, and
+    whether holdfast can parse the script. That is True for shells like sh and bash, and False for others, such
+    as fish or a shell behind ssh.
+
+    A script that is just ``{}`` does not count, since the user then wants the input items to be run as code.
     """
     has_part = [number for number, one in enumerate(argv) if "{}" in one and one != "{}"]
     for number, argument in enumerate(argv):
@@ -121,9 +127,9 @@ def _remote_command(argv: Sequence[str], start: int) -> range:
 
 
 def _after_options(argv: Sequence[str], start: int) -> int:
-    """Return the index in ``argv`` of the script that a shell runs because of its option -c, or 0 if -c is not given.
+    """Return the index of SCRIPT in a command line like ``sh -e -c SCRIPT``, or 0 if the shell has no option -c.
 
-    ``start`` is the index of the shell's first argument.
+    ``start`` is the index in ``argv`` of the shell's first argument.
     """
     has_code, number = False, start
     while number < len(argv) and argv[number][:1] in ("-", "+") and argv[number] not in ("-", "--"):
@@ -137,8 +143,10 @@ def _after_options(argv: Sequence[str], start: int) -> int:
 
 
 def with_references(code: str) -> str | None:
-    """Return the shell script ``code`` with each ``{}`` replaced by a properly quoted reference to a variable.
+    """Replace each ``{}`` in the shell script ``code`` with a properly quoted
+    ``${holdfast_item}``, and return the result.
 
+    That variable will hold an input item. Passing the item in a variable keeps the shell from executing it as code.
     Return None if the replacement might change the meaning of the script.
     """
     if OBSCURE.search(SAFE_COMPARISON.sub(")", code)):
@@ -152,8 +160,8 @@ def with_references(code: str) -> str | None:
     while number < len(code):
         letter, end = code[number], ends[-1]
         if len(ends) > 1 and CASE.match(code, number):
-            # The patterns of a shell `case` statement end with an unmatched ")", which would break the
-            # tracking of brackets here.
+            # Give up on rewriting this script. A shell `case` statement contains unmatched ")" characters, so we could
+            # no longer tell where parentheses end.
             return None
         if code.startswith("{}", number):
             done.append(references[end])

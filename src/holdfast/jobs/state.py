@@ -1,4 +1,8 @@
-"""The state of a job as it is stored on the engine, and the counters of its partitions."""
+"""Data classes for what the server stores about a batch job: its overall state, and counts of its total,
+completed and failed items.
+
+The items are split into groups called partitions, and each partition is counted separately.
+"""
 
 from __future__ import annotations
 
@@ -71,18 +75,19 @@ class PartitionCounters(NamedTuple):
         return json.dumps(self).encode()
 
     def dead(self, retrials: int) -> int:
-        """Return how many items in this partition of a batch job have failed permanently.
+        """Return how many items in this partition of a batch job have been given up as failed (dead letters).
 
-        ``retrials`` is how many times the user has asked to retry all of the job's failed items. Failures from before
-        the latest such request are not counted.
+        The user can ask to retry all such items, which resets this count to 0. ``retrials`` is the number of times
+        that the user has done so.
         """
         return self.failed if self.retrial == retrials else 0
 
 
 class PublishedInput(NamedTuple):
-    """A summary of the input items that are stored for one partition of a batch job.
+    """A summary of the input items that the server stores for one partition of a batch job.
 
-    ``fingerprint`` has their count and digest. The items are stored in blocks, and ``blocks`` is the number of these.
+    ``fingerprint`` holds the number of items and a hash of them. ``blocks`` is the number of blocks in
+    which the items are stored.
     """
 
     fingerprint: InputFingerprint = InputFingerprint()
@@ -90,8 +95,9 @@ class PublishedInput(NamedTuple):
 
     @staticmethod
     def load(data: bytes | None) -> PublishedInput:
-        """Decode the stored summary of the items in one partition of a job. Empty ``data``
-        means that it has no items.
+        """Decode the JSON that holds the item count, hash and block count of one partition of a batch job.
+
+        If ``data`` is None or empty, the result describes a partition without items.
         """
         if not data:
             return PublishedInput()
@@ -113,7 +119,7 @@ class JobCounters:
 
     @property
     def items(self) -> int:
-        """The number of the job's items that have been stored on the engine so far, in all partitions."""
+        """The total number of input items that have been uploaded for the batch job so far."""
         return sum(one.fingerprint.items for one in self.published)
 
     @property

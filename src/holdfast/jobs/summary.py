@@ -1,4 +1,6 @@
-"""Completing the summary of a job that a member reports at its end."""
+"""Adds job-wide totals and failures to the summary that a process reports when it stops
+working on a shared batch job.
+"""
 
 from __future__ import annotations
 
@@ -17,10 +19,14 @@ def summarize(
     counters: JobCounters,
     is_given: Callable[[str], bool] | None = None,
 ) -> None:
-    """Fill in ``summary`` with the totals of the whole batch job, across all processes that worked on it.
+    """Fill in ``summary`` with the totals of a whole batch job, across all processes that worked on it.
 
-    A failed item that has since been removed from the input does not count as a failure. ``is_given(id)`` returns
-    whether an item is still in the input. If ``is_given`` is None, the job's stored ``records`` are consulted instead.
+    ``records`` gives access to the job's data on the server. ``state`` and ``counters`` are the job's
+    latest state and item counts.
+
+    A failed item does not count as a failure if the user has since removed it from the input. The
+    callback ``is_given(id)`` returns whether an item is still in the input. Without it, the list of
+    removed items is read from the server.
     """
     summary.items = counters.items
     summary.dead = counters.failed
@@ -35,7 +41,7 @@ def summarize(
             elif len(summary.failures) < LISTED:
                 summary.failures.append({**one.to_dict(), **record})
             elif is_given is None and not left_out:
-                # The summary's list of failures is full. The remaining items would matter only if some had been removed
-                # from the input, and none were, so stop here.
+                # The loop has two tasks: to list failures, and to count failed items that were removed from the input.
+                # The list is full and no items were removed, so both are done.
                 break
     summary.failed = counters.failed - unlisted + stopped_here

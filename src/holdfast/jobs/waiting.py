@@ -1,4 +1,8 @@
-"""What a member waits for before it joins a job: its own input, or another member that brings items."""
+"""Functions that wait until a batch job has items to work on.
+
+Before a process joins the job, it waits for items on its own input, such as stdin. If it has none, it can wait for
+another process to supply some.
+"""
 
 from __future__ import annotations
 
@@ -28,10 +32,14 @@ POLL_MAX_S = 1.0
 
 
 def wait_for_input(given: JobInput, is_interrupted: Callable[[], bool], tell: Callable[[str], None]) -> None:
-    """Block until the first items of a job's input ``given`` have been read, or the input has ended.
+    """Block until a batch job's input has delivered its first items, or has ended. A background thread reads
+    that input into ``given``.
 
-    While many more items keep arriving, wait a little longer. Return early if ``is_interrupted()`` is true. ``tell`` is
-    called with a message for the user if no item comes for a long time.
+    Then wait up to `READ_S` seconds for the input to end, because a complete input can be compared as a whole with the
+    server's items. If items arrive very fast, as from a file, wait up to about `FAST_S` seconds instead.
+
+    Return early if ``is_interrupted()`` is true. ``tell`` is called with a message for the user if no item
+    arrives for `SILENT_S` seconds.
     """
     silent_until = monotonic() + SILENT_S
     while not is_interrupted() and not given.wait_for_items(0.2):
@@ -56,8 +64,8 @@ def wait_for_others(
 ) -> bool:
     """Wait until another process adds items to the batch job or restarts it, and return True.
 
-    This polls until the job's state differs from ``known``, the state in which there was nothing to do. Return False if
-    the deadline ``until`` passes, or ``is_interrupted()`` returns true, first.
+    This polls until the job's state differs from ``known``, the state in which there was nothing to do. Give up and
+    return False when the deadline ``until`` passes or ``is_interrupted()`` returns true.
     """
     delay_s = POLL_MIN_S
     while not is_interrupted():

@@ -1,4 +1,6 @@
-"""The worker threads of a member: they run the command for items, and record the outcomes."""
+"""The worker threads of a batch job (`holdfast each`). They run the user's command for each input item, and
+record whether it succeeded.
+"""
 
 from __future__ import annotations
 
@@ -35,8 +37,9 @@ class ItemRunner:
     """A runner that executes a batch job's command for each item, and records the outcome. All worker threads of a
     process share one instance.
 
-    ``tell`` is called with a message if an item fails permanently. ``wake`` is called when the job's state needs to be
-    checked. If ``printer`` is None, the command writes directly to this process's own output.
+    The constructor takes two callbacks. ``tell`` receives a message for the user when an item fails permanently.
+    ``wake`` asks the process's main loop to check the job's state. If the constructor's ``printer`` is None, the
+    command writes directly to this process's output.
     """
 
     def __init__(
@@ -50,10 +53,10 @@ class ItemRunner:
         wake: Callable[[], None],
         printer: OutputPrinter | None,
     ) -> None:
-        self.is_unused = True  # stays True until the job's command is run for the first time
+        self.is_unused = True  # True until this runner first runs the job's command.
         self.earlier = EarlierFailures()
-        # Maps the id of each item whose failure stopped the job to its exit code, until that
-        # has been saved on the server.
+        # This holds the failed items that have stopped the job, as {item id: the command's exit code}. Entries are
+        # removed when they are saved to the server.
         self.stopped_by: dict[str, int] = {}
         self._records = records
         self._command = command
@@ -83,9 +86,8 @@ class ItemRunner:
     def _load(self, part: OwnedPartition) -> None:
         items: list[JobItem] | None = []
         try:
-            # Before loading this partition's items for the first time, check whether the job has been stopped.
-            # The partition's previous owner may just have stopped the job because an item failed, and that item
-            # should not be loaded again.
+            # Do not start on a new partition if the job has been stopped. Its previous owner may have just hit a
+            # failing item, which must not be loaded again.
             if part.is_open or not self._is_stopped():
                 items = part.load(self._partitions.state)
         except (StaleToken, LeaseLost):
@@ -124,10 +126,11 @@ class ItemRunner:
                 self._fail(part, one, tries + 1, outcome)
 
     def _is_wanted(self, part: OwnedPartition, item: JobItem, tries: int) -> bool:
-        """Return whether the job's command should be run for ``item`` now.
+        """Return whether a batch job's command should be run for ``item`` now. If not, deal with the item here.
 
-        An item that failed in an earlier run of the job may instead be requeued for later, or be skipped
-        and listed as failed again.
+        Only an item that failed in an earlier run of the job is held back. This method either requeues it for
+        later, or lists it as failed again without running it. ``part`` is the item's partition, and ``tries``
+        counts the attempts to run it.
         """
         action = self.earlier.action(item)
         if action is ItemAction.WAIT:
@@ -173,10 +176,10 @@ class ItemRunner:
             self._stop(why)
 
     def _record(self, part: OwnedPartition, items: Sequence[JobItem], tries: int, outcome: CommandOutcome) -> None:
-        """Store on the engine that these items of a job are completed.
+        """Mark ``items`` of a batch job as completed on the server, and count them in this process's statistics.
 
-        If this process no longer owns their partition ``part``, the engine refuses the write, and the items are counted
-        as refused in the summary instead.
+        The server refuses the write if this process no longer owns ``part``, the items' partition. The items are then
+        counted as refused instead.
         """
         left = len(items)
         try:
@@ -189,8 +192,8 @@ class ItemRunner:
                 self._summary.cut += len(outcome.cut)
         except (StaleToken, LeaseLost) as refused:
             log.info(
-                "%d completions of job %s were not recorded, because this process no longer owns the "
-                "partition that the completed items belong to: %s",
+                "%d completed items of job %s were not recorded, because this process is no longer "
+                "responsible for them: %s",
                 left,
                 self._records.job,
                 refused,

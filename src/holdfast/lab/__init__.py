@@ -1,1 +1,3 @@
-"""Tools that measure locks, inject faults and check what happened: benchmarks, storms, checkers and reports."""
+"""Tools for testing locks: benchmarks, fault-injection tests, checkers for the events that those
+tests record, and reports.
+"""

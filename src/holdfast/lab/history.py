@@ -1,28 +1,44 @@
-"""The history of a test run: what each process did and saw, as JSON objects, one a line.
+"""Writes and reads the history of a test: a log of what each process did and saw, with one JSON
+object per event and line.
 
-All times come from one clock: the machine's, or the simulator's virtual one. Every event has ``at`` (seconds), ``what``
-(its kind), and the fields that `KINDS` lists for that kind. More fields are allowed.
+Every event has the fields ``at`` (its time in seconds) and ``what`` (its kind). `KINDS` lists the other required fields
+of each kind, and more are allowed. All times come from one clock: the machine's, or the simulator's virtual one.
 
-* ``ask``, then ``own`` or ``gave_up``, then ``lost``: one acquisition of the lock, semaphore, leadership or partition
-  ``key``. ``left`` follows once the engine has confirmed the release. All events of an acquisition have its unique
-  ``id``. ``weight`` is 1 if it is missing. ``own`` has the ``token``, if there is one, and the id of the ``claim``,
-  since evictions name the claims that they removed. ``until`` is the time at which the lease ends; ``kept`` gives the
-  new time after each renewal.
-* ``queued``: the engine has confirmed that the claim waits in its queue, with this ``token``.
-* ``own`` is written after the acquire has returned. ``lost`` has a ``why``: "released" is written before the release is
-  called, "told" when the holder learns of the loss, and "deadline" has the time of the lease's deadline. So a recorded
-  holding is never longer than the real one, and two that overlap prove that two had the lock at once.
-* ``call``, then ``done``, ``refused`` (no effect, since another holder has the right), ``failed`` (no effect) or
-  ``unknown``: one operation on a value. A call without an end, because its process died, counts as unknown. So does a
-  put that raised `StaleToken` with ``maybe_written``.
-* ``killed``, ``paused`` and ``resumed`` concern the process ``who``. ``killed`` has the time before the signal was
-  sent; its ``until`` is when the process was seen to be dead. ``fault`` and ``healed`` say which fault was injected,
-  and ``of`` which object.
-* ``calm``: all faults are healed, and from now on every operation must succeed. ``final``: the stored state, read after
-  that.
-* ``start`` has the ``capacity`` if it is not 1: one number for all keys, or one for each key. It has ``stepwise`` if
-  opening a cell excludes earlier holders before the opening itself takes effect. ``note`` is a remark for human
-  readers.
+The following events describe one acquisition of a lock, semaphore, leadership or partition. They all have its name as
+``key``, and share a unique ``id``.
+
+* ``ask``: a process requests the lock. ``weight`` is the number of permits, 1 by default.
+* ``queued``: the server has confirmed that the request waits in the lock's queue, with the fencing token ``token``.
+* ``gave_up``: the process stopped waiting.
+* ``own``: the process has the lock. This is written after the acquire call has returned. ``token`` is the fencing
+token, if any, and ``until`` is when the lease ends. ``claim`` is the id of the entry in the lock's queue; a test that
+removes entries by force records these ids too.
+* ``kept``: the lease was renewed, and ``until`` is its new end.
+* ``lost``: the process no longer has the lock. ``why`` is "released" (written before the release is called), "told"
+(written when the holder learns of the loss) or "deadline" (the event's time is the end of the lease).
+* ``left``: the server has confirmed the release.
+
+A process really holds the lock for at least the time from ``own`` to ``lost``. So two overlapping periods prove that
+two processes held it at once.
+
+An operation on a stored value is a ``call`` event, followed by one of these:
+
+* ``done``: it succeeded.
+* ``refused``: it had no effect, because another lock holder has the right to write.
+* ``failed``: it had no effect, because of another error.
+* ``unknown``: it may have taken effect. This includes a write that raised `StaleToken` with ``maybe_written``. A call
+also counts as unknown if its process died before recording an outcome.
+
+The remaining events describe the test itself:
+
+* ``start``: the test's settings. ``capacity`` is the number of permits if that is not 1, either for all locks or for
+each one. ``stepwise`` is set if a new holder takes over a stored value in two steps; see `checkers.stepwise`.
+* ``killed``, ``paused``, ``resumed``: the test did this to the process ``who``. For a kill, ``at`` is just before the
+signal was sent, and ``until`` is when the process was seen to be dead.
+* ``fault``, ``healed``: an injected fault began or ended. ``kind`` names the fault, and ``of`` its target.
+* ``calm``: all faults are healed, and from now on every operation must succeed.
+* ``final``: the stored state, read after ``calm``.
+* ``note``: a remark for human readers.
 """
 
 from __future__ import annotations
@@ -116,10 +132,10 @@ class Writer:
         self.path, self._file = _create(Path(folder), who)
 
     def __call__(self, what: str, *, at: float | None = None, **fields: Any) -> Event:
-        """Append an event of the kind ``what``, with the given ``fields``, to this process's history
-        file, and return the event.
+        """Append an event of the kind ``what`` to this process's history file, and return the event.
 
-        ``at`` is the time of the event, by default now. A field ``who`` names the event's process, by default this one.
+        Keyword arguments become fields of the event. By default, its time ``at`` is now, and its field ``who``
+        is the name of this process.
         """
         event: Event = {"at": now() if at is None else at, "what": what, "who": self.who, **fields}
         line = to_line(event)
@@ -138,7 +154,10 @@ def _create(folder: Path, who: str) -> tuple[Path, int]:
             return path, os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND, 0o600)
         except FileExistsError:
             continue
-    raise FileExistsError(f"{folder} already has too many files with the recorded events of {who}: use a new folder")
+    raise FileExistsError(
+        f"{folder} already has too many files (99,999) with recorded events of the process {who}, which gets a "
+        "new file at each start: use a new folder"
+    )
 
 
 def to_line(event: Mapping[str, Any]) -> bytes:
@@ -271,14 +290,17 @@ def check(event: Event) -> None:
         types = FINALS.get(event.get("of"), ANY)
         if types is not ANY and type(event["value"]) not in types:
             raise ValueError(
-                f"in the test's history, the 'value' of a 'final' event of {event['of']} must be "
-                f"{_names(types)}, not {event['value']!r}: correct the recorded event"
+                f"in the test's history, the event that records the final state of the {event['of']} is "
+                f"invalid: its 'value' must be {_names(types)}, not {event['value']!r}"
             )
 
 
 def _check_start(start: Event) -> None:
     if start["version"] != VERSION:
-        raise ValueError(f"the history has version {start['version']}, but this release reads only version {VERSION}")
+        raise ValueError(
+            f"the test's history file has version {start['version']}, but this release reads only version "
+            f"{VERSION}: read it with the release of holdfast that recorded it"
+        )
     capacity: Any = start.get("capacity", 1)
     each: list[Any] = list(capacity.values()) if isinstance(capacity, dict) else [capacity]  # pyright: ignore[reportUnknownArgumentType, reportUnknownMemberType]
     if not all(type(of) is int and of > 0 for of in each):

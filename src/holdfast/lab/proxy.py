@@ -1,4 +1,6 @@
-"""A TCP proxy for tests and storms: it resets, blocks or delays connections to a server, or loses single messages."""
+"""A TCP proxy that injects network faults in tests. It can reset, block or delay connections to a
+server, or drop single messages.
+"""
 
 from __future__ import annotations
 
@@ -95,8 +97,10 @@ def every(connection: ProxiedConnection) -> bool:
 
 
 def existing(connection: ProxiedConnection) -> bool:
-    """Return True for any connection. Use this as the filter when a fault should affect only the connections that are
-    open through the proxy now. To affect future connections too, use `every`.
+    """Select all connections that are open now, but no future ones, as the target of a network fault in `TcpProxy`.
+
+    Like the filter `every`, this always returns True. The difference is that `TcpProxy.silence` checks for `every` by
+    identity, and only then blocks future connections too.
     """
     return True
 
@@ -197,7 +201,9 @@ class TcpProxy:
         self._delay_s = delay_s
 
     def heal(self) -> None:
-        """Forward all data normally again, including data that was kept back."""
+        """End the network faults that this proxy is injecting. Data that it has held back is delivered,
+        and new data flows normally.
+        """
 
         async def heal() -> None:
             self._silent, self._delay_s = None, 0.0

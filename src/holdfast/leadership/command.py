@@ -1,4 +1,7 @@
-"""The command of `holdfast lead`: started, supervised, and ended with every process that it started. POSIX only."""
+"""Starts, supervises and stops the user's program that `holdfast lead` runs on the elected leader. POSIX only.
+
+Stopping the program also stops all processes that it started.
+"""
 
 from __future__ import annotations
 
@@ -62,17 +65,16 @@ class LeaderCommand:
         self._not_ours: set[int] = set()  # child processes that existed before the command was started
 
     def adopt_orphans(self) -> None:
-        """Make this process the parent of any processes that the leader's command leaves
-        behind, so that it can end them.
+        """Make this process the parent of any orphans left by the user's program that it supervises, so
+        that it can stop them too.
         """
         self._not_ours = children()
         adopt_orphans()
 
     def reap_ended(self, *but: int) -> None:
-        """Reap the processes that the supervised command left behind and that have since exited, so that
-        they do not remain as zombies.
+        """Reap the exited processes that the supervised command left behind, so that they do not remain as zombies.
 
-        The process ids in ``but`` are skipped, since other code waits for them.
+        Any arguments are process ids to skip, because other code waits for those processes.
         """
         if self.signals.has_child_ended():
             reap({*but, *self._not_ours})
@@ -147,9 +149,10 @@ class _LeaderProcess:
         self._term.note("starting" if waits else "running", "CMD started", serves=not waits)
 
     def supervise(self) -> None:
-        """Wait until the leader's command and all processes that it started have ended.
+        """Wait until the supervised command and all processes that it started have ended.
 
-        Stop them early if the lease on the leadership or the restart policy requires it.
+        Stop them early if this process may no longer act as the leader, for example because it lost its lease. Also
+        stop them if the command misses its readiness or watchdog timeout.
         """
         command, child = self._command, self._child
         while True:
@@ -234,8 +237,8 @@ class _LeaderProcess:
                 command.manager.tell(status=f"leading, token {self._term.token}, CMD pid {self._child.pid}: {value}")
 
     def _on_ready(self) -> None:
-        # Forward READY=1 to the service manager (systemd) each time that the command sends it, not only the first time.
-        # The message also signals that a reload has finished.
+        # A command sends READY=1 again whenever it has finished a reload. So forward the message to the service manager
+        # (systemd) every time, not only the first time.
         self._command.manager.tell("READY=1", serves=True)
         if self._ready:
             return

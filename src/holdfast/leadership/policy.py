@@ -1,4 +1,6 @@
-"""When `holdfast lead` starts its command again, and when it gives up."""
+"""The restart policy of `holdfast lead`. It decides when the user's program is restarted after it
+ends, and when to give up.
+"""
 
 from __future__ import annotations
 

@@ -115,7 +115,7 @@ class LeaderRunner:
         code: int | None = None
         may_run = False
         try:
-            self._tell(f"leading {self._name} (token {term.token})")
+            self._tell(f"now leading {self._name} (token {term.token}): this process has won the election")
             self._manager.tell(status=f"leading, token {term.token}", stands_by=False)
             may_run = self._holds_off(term)
             if may_run:
@@ -141,36 +141,42 @@ class LeaderRunner:
                 self._manager.tell("READY=1", status=where, stands_by=True)
                 leadership = self._election.campaign()
         except (Unavailable, OutcomeUnknown, LeaseLost, StaleToken) as trouble:
-            self._tell(f"cannot stand by, trying again: {trouble}")
+            self._tell(f"cannot stand by to become the leader, trying again: {trouble}")
             self._manager.tell(status=f"cannot stand by: {trouble}")
             self._pause(1.0 + random.random())
             return None
         return LeadershipTerm(leadership, self._policy, self._signals, self._ttl_s)
 
     def _holds_off(self, term: LeadershipTerm) -> bool:
-        """Wait until it is safe to start the leader's command, and return whether this process may still start it.
+        """Delay the start of the user's command if the previous leader died without resigning. Return whether the
+        command may still be started.
 
-        The wait lasts ``hold_off_s`` seconds, and happens only if the previous leader died without resigning,
-        since its command may still be running. The result is False if this process no longer leads, or was
-        asked to stop or to hand over.
+        The previous leader's copy of the command may still be running. The delay is the policy's setting
+        ``hold_off_s``, in seconds. The result is False if this process is no longer the leader, or was
+        asked to stop or to step down.
         """
         if self._policy.hold_off_s and term.silent:
-            self._tell(f"{term.silent} led before and did not resign: holding off for {self._policy.hold_off_s:g} s")
+            self._tell(
+                f"the previous leader {term.silent} did not resign, and its command may still be running: holding "
+                f"off for {self._policy.hold_off_s:g} s before starting the command here"
+            )
             term.note("holding off", "holding off")
             self._pause(self._policy.hold_off_s, term)
         return not term.why_not()
 
     def _give_up(self, term: LeadershipTerm, *, silently: bool) -> None:
         lost = term.is_lost
-        # After a leader has crashed, its command may still be running, so the next leader waits before it starts its
-        # own. If this process resigns during that wait, `silently` is true: the resignation is not recorded, so that
-        # the next leader also assumes a crash and waits.
+        # `silently` is true if this process was still waiting for a crashed leader's command to end. The next leader
+        # has to wait for that too. Leaving no record of this resignation makes it assume a crash and wait.
         term.resign(silently=silently)
         self._tell(f"lost the lead of {self._name}" if lost else f"resigned from {self._name}")
 
     def _sit_out(self) -> None:
         self._failures.clear()
-        self._tell(f"CMD fails here: sitting out for {self._policy.sit_out_s:g} s, so that another machine can lead")
+        self._tell(
+            f"the command keeps failing on this machine: sitting out the election for {self._policy.sit_out_s:g} "
+            "s, so that another machine can lead"
+        )
         self._stay_out(self._policy.sit_out_s)
 
     def _stay_out(self, duration_s: float) -> None:
@@ -178,7 +184,7 @@ class LeaderRunner:
         become the leader in that time.
         """
         if duration_s:
-            self._tell(f"standing by again in {duration_s:g} s")
+            self._tell(f"out of the election for now; standing by again in {duration_s:g} s to become the leader")
             self._manager.tell(status=f"sitting out for {duration_s:g} s")
             self._pause(duration_s)
         self._signals.raise_if_stopped()
@@ -186,10 +192,11 @@ class LeaderRunner:
     # The following methods run the user's command (CMD) while this process leads, and restart it after failures.
 
     def _keep_running(self, term: LeadershipTerm) -> int | None:
-        """Run the user's command during one term as leader, and restart it after failures as often as
+        """Run the user's command during one term as leader. Restart it after failures as often as
         the restart policy allows.
 
-        Return an exit code if `holdfast lead` itself should exit now that the command has ended, or else None.
+        Normally return None. If the policy is to run the command only once, return the exit code
+        for `holdfast lead` itself.
         """
         while True:
             ended = self._command.run(term)
@@ -201,7 +208,10 @@ class LeaderRunner:
                 return None
             count = self._count_failure()
             if count > self._policy.restarts:
-                self._tell(f"{ended.why}, {count} times in {self._policy.window_s:g} s")
+                self._tell(
+                    f"{ended.why}, {count} times in {self._policy.window_s:g} s: the command has failed too "
+                    "often, so this process gives up the leadership"
+                )
                 return None
             delay_s = min(LONGEST_DELAY_S, FIRST_DELAY_S * 2 ** min(count - 1, DOUBLINGS)) * (0.5 + random.random())
             self._tell(f"{ended.why} (restart {count} of {self._policy.restarts} in {delay_s:.1f} s)")

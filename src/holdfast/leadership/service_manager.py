@@ -1,7 +1,10 @@
-"""The protocol of sd_notify: messages from the command to this process, and from here to the service manager.
+"""Implements systemd's status protocol (sd_notify) for `holdfast lead`, which sits between a service
+manager and the user's command.
 
-A message is lines of KEY=VALUE. From programs made for systemd it comes as a datagram; a shell writes it to a file
-descriptor: ``echo READY=1 >&$HOLDFAST_READY_FD``.
+`NotifySocket` receives messages from the user's command. `ServiceManager` sends messages to the service manager.
+
+A message consists of lines of the form KEY=VALUE. Programs made for systemd send it as a datagram. A shell script can
+write it to a file descriptor instead: ``echo READY=1 >&$HOLDFAST_READY_FD``.
 """
 
 from __future__ import annotations
@@ -33,7 +36,7 @@ class NotifySocket:
     through a socket or a pipe.
 
     Start the command with the variables in ``environment`` and the file descriptors in ``inherits``. Create this object
-    before many files are open, since some shells accept only single-digit file descriptors.
+    early, so that its pipe gets a file descriptor below 10. Some shells cannot write to higher ones.
     """
 
     def __init__(self) -> None:
@@ -118,10 +121,11 @@ class ServiceManager:
             self._address = "\0" + self._address[1:]
 
     def tell(self, *assignments: str, **state: Any) -> None:
-        """Report this process's status to the service manager (systemd) and to health probes.
+        """Report this process's status to the service manager (systemd) and to health probes, as in
+        ``tell("READY=1", status="leading")``.
 
-        ``assignments`` are sd_notify messages for the service manager, such as READY=1. The keyword arguments are
-        written to the state file that health probes read.
+        Positional arguments are sd_notify messages for the service manager. Keyword arguments are written to the state
+        file that health probes read.
         """
         if self._state is not None:
             self._state.say(**state)

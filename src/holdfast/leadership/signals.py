@@ -1,4 +1,6 @@
-"""Signals to `holdfast lead`, and the sleep of its main thread, which they interrupt."""
+"""Handles POSIX signals for `holdfast lead`. It also lets the main thread sleep in such a
+way that a signal wakes it.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +55,9 @@ class SignalHandler:
 
     @contextlib.contextmanager
     def interrupting(self) -> Generator[None]:
-        """Raise `StopRequested` inside the block as soon as a signal asks this process to stop."""
+        """Return a context manager whose ``with`` block is interrupted by `StopRequested` as soon as a signal
+        asks this process to stop.
+        """
         try:
             self._interruptible = True
             self.raise_if_stopped()
@@ -67,7 +71,9 @@ class SignalHandler:
 
     @property
     def stopping(self) -> str:
-        """A message that names the OS signal that told this process to stop, or an empty string if none has."""
+        """A message such as "stopping on SIGTERM" if a signal has told this process to stop.
+        Otherwise an empty string.
+        """
         return "" if self.stopped_by is None else f"stopping on {name_of(self.stopped_by)}"
 
     def has_child_ended(self) -> bool:

@@ -54,12 +54,13 @@ class StateFile:
             raise Misuse(f"the state file {path} cannot be written: {error.strerror}") from error
 
     def say(self, **changes: Any) -> None:
-        """Publish a change in the state of this `holdfast lead` process, by rewriting the file that health probes read.
-        The keyword arguments are the fields to change.
+        """Update the state of this `holdfast lead` process in the file that health probes read.
+
+        Pass the fields to change by keyword, as in ``say(status="leading")``.
         """
         with self._lock, contextlib.suppress(OSError):
-            # Write errors, such as a full disk, are ignored. The health check `holdfast probe`
-            # then finds an outdated file.
+            # Ignore errors in writing the state file, such as a full disk. If they persist, the health check
+            # `holdfast probe` notices that the file is outdated, and fails.
             self._state = self._state._replace(**changes)
             if not self._removed:
                 self._write()

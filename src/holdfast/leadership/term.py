@@ -1,4 +1,8 @@
-"""One leadership of `holdfast lead`: how long its command may run, and the state that others see."""
+"""Tracks one term during which a `holdfast lead` process is the elected leader.
+
+It works out how much longer the user's command may run. It also publishes the leader's status, such as "running",
+for other processes to read.
+"""
 
 from __future__ import annotations
 
@@ -59,13 +63,17 @@ class LeadershipTerm:
 
     @property
     def silent(self) -> str:
-        """The name of the previous leader if it died without resigning, else an empty string."""
+        """The name of the election's previous leader if it went silent, that is, died without resigning.
+        Otherwise an empty string.
+        """
         before = self._leadership.predecessor
         return "" if before is None or before.resigned else before.owner
 
     @property
     def left_s(self) -> float:
-        """How many more seconds the leader's command may run if the lease on the leadership is not renewed again."""
+        """How many more seconds the user's command may run if this process cannot renew its
+        lease as the elected leader.
+        """
         return self._leadership.remaining_s - self.margin_s
 
     def why_not(self) -> str:
@@ -88,8 +96,8 @@ class LeadershipTerm:
     def note(self, state: str, step: str, *, serves: bool = False) -> None:
         """Publish this leader's ``state``, such as "running", so that other processes can see it.
 
-        ``step`` describes what the leader has just done. It is added to the election's history of leader changes, but
-        only until the supervised command is ready. Pass ``serves=True`` to report that it is ready.
+        ``step`` is a line for the election's log of leader changes, such as "CMD is ready". That log covers only the
+        leader's start-up. Pass ``serves=True`` when the start-up is complete; the steps of later calls are not logged.
         """
         self._leadership.note("" if self._serves else step, state=state)
         self._serves = self._serves or serves
@@ -98,7 +106,8 @@ class LeadershipTerm:
     def resign(self, *, silently: bool) -> None:
         """Give up the leadership, so that the next candidate leads at once.
 
-        With ``silently``, the resignation is not recorded, so that the next leader acts as if this one had died.
+        Normally the server keeps a note that this leader resigned. ``silently=True`` omits that note, so the next
+        leader acts as if this one had died.
         """
         self._closing = True
         self._noted.set()

@@ -1,8 +1,11 @@
-"""The kernel: the hot paths of all placements, in plain Python. `_kernel.c` does the same in C.
+"""The speed-critical code of consistent hashing, in plain Python. `_kernel.c` implements the same in C.
 
 Python imports the compiled module of this name if there is one, and this file otherwise. The same tests run on both.
-The kernel contains the lookups (from a key to the name of a node) and some finders (from the hash of a key to a slot).
-What may be slow is written only once, in `base`, `view` and the file of each algorithm.
+
+This module looks up the node (server) that a key belongs to. For some algorithms, such as the hash ring, it also has
+the step from a key's hash to a node's index.
+
+Code that need not be fast has no C version. It is in `base`, `view` and the module of each algorithm.
 """
 
 from __future__ import annotations
@@ -65,7 +68,9 @@ def points_of(raw: bytes, start: int, stop: int) -> array[int]:
 
 
 class Finder(Protocol):
-    """Finds the server for the hash of a key."""
+    """The core of a consistent hashing algorithm: it maps a key's hash to one of the servers over
+    which keys are distributed.
+    """
 
     def find(self, key_hash: int) -> int:
         """Return the index of the server that is responsible for keys with the hash ``key_hash``."""
@@ -73,7 +78,10 @@ class Finder(Protocol):
 
 
 class Ring:
-    """The sorted points of a consistent hash ring. A key belongs to the server of the next point."""
+    """A consistent hash ring. Each server owns several points, which are positions on a circle of 64-bit hash values.
+
+    A key belongs to the owner of the first point at or after the key's hash.
+    """
 
     __slots__ = ("guide", "owners", "points", "shift")
 
@@ -85,7 +93,7 @@ class Ring:
 
     def _fill(self, points: list[int], owners: list[int]) -> None:
         if not points:
-            raise ValueError("a ring must have at least one point")
+            raise ValueError("a hash ring must have at least one point: add a node (server) to it")
         bits = max(1, min(20, (len(points) - 1).bit_length()))
         # After the last point, the ring begins again. So hashes beyond it belong to the owner of the first point.
         self.points, self.owners = points, owners + owners[:1]
@@ -117,8 +125,8 @@ class Ring:
         """Return a copy of this hash ring in which the server with the index ``slot`` has gained the points ``added``
         and lost the points ``removed``.
         """
-        # `slot` is the index of the server that changes. `added` and `removed` are the ring points that it gains and
-        # loses. `names` lists the names of all servers by index.
+        # `names` lists the names of all servers by index. If two servers have the same point,
+        # their names decide the order.
         points, owners = list(self.points), self.owners[:-1]
         for point in removed:
             at = bisect_left(points, point)
@@ -143,8 +151,8 @@ def _warn_once() -> None:
 
     logging.getLogger("holdfast.placement").warning(
         "the C extension for consistent hashing is missing: it could not be built when holdfast was "
-        "installed. Placements give the same results without it, but lookups are ten times slower, or a "
-        "hundred times if the package xxhash is missing too"
+        "installed. Keys map to the same nodes without it, but lookups are ten times slower, or a hundred "
+        "times if the package xxhash is missing too"
     )
 
 
@@ -162,7 +170,7 @@ class Table:
         _warn_once()
         self.finder = finder
         self.names = names
-        # `state` holds additional information about the nodes, such as their availability zones.
+        # `state` holds the settings of the nodes, such as their weights and availability zones.
         self.state = state
         self.hash: Callable[[Key], int] = hash_key if hasher is None else lambda key: hasher(key_bytes(key))
 
@@ -174,7 +182,7 @@ class Lookup:
     _table: Table
 
     def get_node(self, key: Key, *, exclude: Iterable[str] = ()) -> str:
-        """Return the node to which ``key`` belongs. Nodes in ``exclude`` are skipped."""
+        """Return the node (server) to which ``key`` belongs. To skip some nodes, pass their names as ``exclude=``."""
         if exclude:
             return self._first_but(key, exclude)
         table = self._table
@@ -187,8 +195,8 @@ class Lookup:
     def locate(self, keys: Iterable[Key]) -> list[str]:
         """Return the node to which each key belongs.
 
-        All results are of one moment, even if another thread changes the nodes meanwhile. ``keys`` may also be a buffer
-        of integers, such as a numpy array.
+        All keys are looked up in the same set of nodes, even if another thread adds or removes nodes meanwhile.
+        ``keys`` may also be a buffer of integers, such as a numpy array.
         """
         table = self._table
         names = table.names
@@ -205,7 +213,10 @@ class Lookup:
 
     def _slots(self, table: Table, keys: Iterable[Key]) -> Iterator[int]:
         if isinstance(keys, str | bytes):
-            raise Misuse(f"locate takes many keys, not a single string; for the one key {keys!r} use get_node")
+            raise Misuse(
+                "locate() takes many keys, such as a list, not a single string; to look up one key, use "
+                f"get_node({keys!r})"
+            )
         if table.finder is None:
             raise self._refuse_empty()
         return map(table.finder.find, map(table.hash, _each(keys)))
@@ -226,8 +237,8 @@ def fill(
 
     This stub is used when holdfast's C extension is not available. The C version computes the table and returns it.
     """
-    # Only the C version uses the arguments. For each node, `at` is the table index at which the node starts to search
-    # for a free entry, and `steps` is the stride of that search.
+    # The arguments are for the C version only. It fills a table of `size` entries that maps hashes to nodes. The nodes
+    # take turns to claim a free entry: node i tries index `at[i]` first, then moves on by `steps[i]` each time.
     return None
 
 

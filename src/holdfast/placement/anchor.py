@@ -1,11 +1,15 @@
-"""AnchorHash (Mendelson et al., "AnchorHash: a scalable consistent hash", 2020), from which any node can be removed.
+"""Consistent hashing by AnchorHash, which allows any node to be removed (Mendelson et al., "AnchorHash: a
+scalable consistent hash", 2020).
 
-There are ``capacity`` buckets, and most of them may be without a node. The hash of a key gives a bucket. If that bucket
-was removed, the key goes on to one of the buckets that were left just after the removal, until it finds one with a
-node. So the order of removals is a part of the state, and a new node takes the bucket that was removed last.
+There are ``capacity`` buckets. Each has one node or counts as removed, and most may be removed. A key's hash selects a
+bucket. If that bucket is removed, the key is hashed again, over the buckets that were still in use right after that
+removal. This repeats until the key reaches a bucket with a node.
 
-The first bucket is ``mix(hash) % capacity``. After a bucket b, whose removal left n others, the next one is
-``mix(hash + (b + 1) * 0x9E3779B97F4A7C15) % n``, or the bucket that has replaced it, as in the paper.
+So the order of removals is part of the state. A new node takes the bucket that was removed last.
+
+The first bucket is ``mix(hash) % capacity``. If bucket b is removed, and n buckets remained in use at that time, the
+next one is ``mix(hash + (b + 1) * 0x9E3779B97F4A7C15) % n``. That number may name a bucket that was already removed by
+then. As in the paper, each removal moves the last bucket in use into the gap, and the key follows these moves.
 """
 
 from __future__ import annotations
@@ -78,10 +82,11 @@ class AnchorBuckets:
 class Anchor(Placement):
     """Assigns keys evenly to up to ``capacity`` nodes by AnchorHash. Any node can be removed, and lookups are fast.
 
-    Changing the capacity moves most keys, and a high one makes lookups slower. The order in which nodes are added and
+    Changing the capacity moves most keys. A high capacity makes lookups slower. The order in which nodes are added and
     removed matters. Weights are not supported.
 
-    If nodes have zones, a change of nodes may move two copies of a key, where `Choose` moves only one.
+    If keys are replicated across zones, adding or removing a node may move two replicas of a key. The alternative
+    algorithm `Choose` moves only one.
     """
 
     algorithm: ClassVar[str] = "anchor"
@@ -106,8 +111,8 @@ class Anchor(Placement):
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> AnchorBuckets:
         if len(names) > self._capacity:
             raise Misuse(
-                f"capacity={self._capacity} is too low for {len(names)} nodes: choose a capacity with room to "
-                "grow, since changing it later moves most keys"
+                f"capacity={self._capacity} is too low for {len(names)} nodes, as it is the maximum number of "
+                "nodes: choose a capacity with room to grow, since changing it later moves most keys"
             )
         buckets = AnchorBuckets(self._capacity)
         for bucket in range(self._capacity - 1, len(names) - 1, -1):
@@ -146,8 +151,9 @@ class Anchor(Placement):
         empty = [slot for slot, name in enumerate(names) if name is None]
         if not all(map(is_whole, gone)) or sorted(gone) != empty:
             raise Misuse(
-                f"the saved AnchorHash state is not valid: removed must contain each empty slot ({empty}), in "
-                f"the order in which their nodes were removed, not {shown(removed)}"
+                "the saved AnchorHash state is not valid: the field 'removed' must contain each empty slot, "
+                f"that is, the indexes of the removed nodes ({empty}), in the order of their removal, not "
+                f"{shown(removed)}"
             )
         super()._restore(names, nodes)
         if gone and nodes:
@@ -165,9 +171,9 @@ class Anchor(Placement):
 
     @staticmethod
     def _used(gone: list[int], size: int) -> int:
-        # Return how many of the `size` slots for nodes must be kept. `gone` lists the slots of removed nodes, in
-        # order of removal. If the first removals each took the last slot, those slots can be dropped without
-        # changing the result of any lookup.
+        # Return how far a list of `size` nodes can be shortened without changing any lookup. `gone` has the indexes of
+        # the removed nodes, in order of removal. For example, size 5 and gone [4, 3, 0] give the length 3: nodes 4
+        # and 3 were removed first, and from the end, so it is as if they had never been added.
         for slot in gone:
             if slot != size - 1:
                 break

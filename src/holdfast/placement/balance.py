@@ -1,4 +1,6 @@
-"""Measures how evenly keys are spread: the share of each node, beside the share that its weight entitles it to."""
+"""Measures how evenly keys are spread over nodes (servers). It compares each node's fraction of the keys with the
+fraction expected from its weight.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,9 @@ class NodeLoad(NamedTuple):
 
     @property
     def excess(self) -> float:
-        """The node's share divided by its fair share: 1.1 means 10 % more than is fair."""
+        """The fraction of all data that this node has, divided by the fraction that it should
+        have. 1.1 means 10 % too much.
+        """
         return self.share / self.fair if self.fair else 0.0
 
 
@@ -75,8 +79,10 @@ def balance(placement: Placement, replicas: int = 1) -> Balance:
 def counted(
     placement: Placement, counts: Mapping[str, int], replicas: int = 1, exclude: Container[str] = ()
 ) -> Balance:
-    """Return a `Balance` that compares ``counts``, the number of keys stored on each node (server), with the fair share
-    that the node's weight implies.
+    """Return a `Balance` that compares how many keys each node (server) has with how many it should have by its weight.
+
+    ``counts`` is the number of keys on each node of ``placement``. ``replicas`` is the number of copies of each key.
+    Nodes named in ``exclude`` are left out.
     """
     nodes = {name: node for name, node in placement.nodes.items() if name not in exclude}
     return _balance(nodes, min(replicas, len(nodes)), counts, sum(counts.values()), "keys")

@@ -1,7 +1,9 @@
-"""The base class of all placements: making one, changing its nodes, and checks.
+"""The base class of all algorithms that assign keys to nodes (servers), such as the hash ring.
 
-An algorithm adds a finder, which gives the slot of a key's first node by the key's hash. It may also say how a finder
-is changed when one node changes.
+It handles construction, adding and removing nodes, and argument checks.
+
+Each algorithm supplies a `Finder`, which maps a key's hash to the index of the key's primary node. It may also supply a
+way to update that `Finder` when a single node changes.
 """
 
 from __future__ import annotations
@@ -25,8 +27,9 @@ if TYPE_CHECKING:
 
 
 class SlotChange(NamedTuple):
-    """A change to one of the nodes (servers) over which keys are distributed: it was added, removed, or given another
-    weight. ``slot`` is the node's index.
+    """The addition, removal or change of weight of one node (server) in consistent hashing.
+
+    ``slot`` is the node's index in the list of nodes.
     """
 
     # `old` is None if the node was added, and `new` is None if it was removed.
@@ -63,9 +66,11 @@ class Placement(PlacementView):
         return hasher_of(hash)
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
-        """Return an object that finds the node for the hash of a key."""
-        # Each node has a slot number. `names[slot]` is the name of the node in that slot, or
-        # None if the slot is unused.
+        """Build this hashing algorithm's lookup structure, which maps a key's hash to the index of a node (server).
+
+        ``names`` lists the nodes' names by index, with None where a removed node has left a gap. ``nodes`` maps each
+        name to that node's settings, such as its weight.
+        """
         raise NotImplementedError
 
     def _next(self, names: tuple[str | None, ...], nodes: Mapping[str, Node], old: Table, change: SlotChange) -> Finder:
@@ -114,7 +119,7 @@ class Placement(PlacementView):
                 last = table.names[-1]
                 raise Unsupported(
                     f"{type(self).__name__} can remove only its last node, {last!r}; to remove any other "
-                    "node, use the hashing algorithm Choose or Anchor instead"
+                    "node, use one of the hashing algorithms 'Choose' or 'Anchor' instead"
                 )
             rest = {other: kept for other, kept in table.state.nodes.items() if other != name}
             self._publish(table, self._without(table, slot), rest, SlotChange(slot, name, node, None))
@@ -148,21 +153,22 @@ class Placement(PlacementView):
     # The following methods plan data migrations between placements, and copy or serialize a placement.
 
     def plan(self, after: Placement, *, keys: Iterable[Key] | None = None, replicas: int = 1) -> Plan:
-        """Return a plan of the data to move between servers when this assignment of keys to
-        servers is replaced by ``after``.
+        """Return a plan of the data to move between servers when the nodes change from those of this
+        object to those of ``after``.
 
-        Each step of the plan copies a range of hashes or, if ``keys`` are given, some of these keys. ``replicas`` is
-        the number of copies of each key, which are kept on the nodes that `get_nodes` returns.
+        Each step of the plan copies a range of hashes. If you pass ``keys=``, each step copies some of those keys
+        instead. Pass ``replicas=`` if each key is stored on several nodes, namely those that `get_nodes` returns.
 
-        Algorithms other than hash rings need ``keys``, and raise `Unsupported` without them. Raises `Misuse` if the two
-        placements differ in anything but their nodes, such as the algorithm or the hash function.
+        Algorithms other than hash rings need ``keys``, and raise `Unsupported` without them. Raises `Misuse` if this
+        object and ``after`` differ in anything but their nodes, such as the algorithm or the hash function.
         """
         from .plan import make_plan
 
         return make_plan(self.copy(), after.copy(), keys, replicas)
 
     def copy(self) -> Self:
-        """Return a copy whose nodes can be changed without affecting this placement.
+        """Return a copy of this assignment of keys to nodes (servers). Changing the copy's nodes
+        does not affect the original.
 
         This is fast, even with many nodes.
         """
@@ -218,8 +224,8 @@ class Placement(PlacementView):
             node = self._checked_node(name, Node())
             if name in checked:
                 raise Misuse(
-                    f"the node {name!r} is given twice; to assign more keys to it, give it a weight instead: "
-                    f"{{{name!r}: 2}}"
+                    f"the node {name!r} is given twice; to assign more keys to it, give it a weight instead, "
+                    f"by passing the nodes as a dict such as {{{name!r}: 2}}"
                 )
             checked[name] = node
         return checked
@@ -251,4 +257,4 @@ class Placement(PlacementView):
         try:
             return table.state.nodes[name]  # type: ignore[no-any-return]
         except (KeyError, TypeError):
-            raise Misuse(f"there is no node {shown(name)} in this placement") from None
+            raise Misuse(f"there is no node {shown(name)} among the nodes that keys are assigned to") from None

@@ -1,10 +1,10 @@
-"""Bounded loads (Mirrokni, Thorup and Zadimoghaddam, "Consistent hashing with bounded loads", 2016).
+"""Consistent hashing with a limit on the number of keys that each node (server) may get.
 
-Each placement gives a key an order of nodes. Here a key lives on the first node in this order that is not full.
+The method is by Mirrokni, Thorup and Zadimoghaddam ("Consistent hashing with bounded loads", 2016).
 
-A node is full when it has reached its bound: (1 + epsilon) times its fair share of the keys, rounded up. The bound is
-computed exactly, with fractions: 0.1 means a tenth. The bounds of all nodes add up to at least the number of keys, so
-there is always a node that is not full.
+An algorithm such as a hash ring ranks all nodes for each key. The key goes to the first of these nodes that is not
+full. A node's limit is (1 + epsilon) times its fair share of the keys, rounded up. It is computed with exact fractions,
+to avoid floating-point errors. The limits add up to at least the number of keys, so some node always has room.
 """
 
 from __future__ import annotations
@@ -27,11 +27,13 @@ Moves = dict[Key, tuple[str, str]]
 class BoundedLoads:
     """Assigns keys to nodes (servers) so that none gets much more than its fair share.
 
-    `assign` distributes a batch of keys, and remembers nothing.
+    ``placement`` is a `HashRing` or a similar object. Each key goes to the first node with room, in the order that
+    ``placement`` gives for the key.
 
-    `place`, `release` and `settle` are for keys that come and go. The object remembers the node of each key, and moves
-    as few keys as possible. After a change of nodes in ``placement``, call `settle`, which returns the keys that have
-    to move.
+    To distribute a whole batch of keys at once, call `assign`. It remembers nothing.
+
+    To add and remove keys one at a time, call `place` and `release`. These remember each key's node, and move as few
+    keys as possible. After you change the nodes of ``placement``, call `settle` to learn which keys have to move.
     """
 
     def __init__(self, placement: Placement, epsilon: float = 0.25) -> None:
@@ -56,8 +58,8 @@ class BoundedLoads:
 
     @property
     def placement(self) -> Placement:
-        """The underlying consistent-hashing algorithm, such as a `HashRing`. It provides the nodes, and the order in
-        which they are tried for each key.
+        """The underlying `HashRing` or similar object. It holds the list of nodes, and decides in which order
+        they are tried for each key.
         """
         return self._placement
 
@@ -119,10 +121,10 @@ class BoundedLoads:
             return self._put(raw, key, placement, len(self._node_of) + 1)
 
     def release(self, key: Key) -> Moves:
-        """Remove a key from the node to which it was assigned, and return the other keys that must move as a result.
+        """Undo the assignment of ``key`` to a node. Return any other keys that must move as a result.
 
-        Each node may hold only a certain share of all keys. Removing a key lowers the total, so a node can end up above
-        its limit and have to give up some keys.
+        A node's limit is a fraction of the total number of keys, so all limits shrink when a key is released. A node
+        that was full may then have to give up keys.
         """
         raw = key_bytes(key)
         with self._writing:
@@ -133,11 +135,11 @@ class BoundedLoads:
             return self._settled(placement) if len(placement) and len(self) <= self._tight else {}
 
     def settle(self) -> Moves:
-        """Rebalance the keys that were assigned with `place`, after nodes were added or removed. Return the keys that
-        moved, with their old and new nodes.
+        """Reassign keys after nodes (servers) were added or removed. Return the keys that moved, each
+        with its old and new node.
 
-        As few keys as possible are moved. A removed node loses all its keys, and a node that is over its load limit
-        loses the keys that it got last.
+        This affects only keys that were added with `place`, and moves as few as possible. A removed node gives up all
+        its keys. A node with more keys than allowed gives up its newest ones.
         """
         with self._writing:
             placement = self._current()
@@ -187,8 +189,8 @@ class BoundedLoads:
         table = placement._table  # pyright: ignore[reportPrivateUsage]
         if table is not self._table:
             self._table, self._bounds = table, self._bounds_of(placement)
-            # The nodes have changed, so any of them may now have too many keys. The check for overloaded nodes runs
-            # only while the number of keys is at most `_tight`, so set that to the maximum to force a check.
+            # `_tight` is the number of keys at or below which a node may be over its limit, since limits shrink with
+            # the total. With new nodes, that can happen at any number of keys.
             self._tight = sys.maxsize
         return placement
 
@@ -198,7 +200,7 @@ class BoundedLoads:
         return {name: (1 + _exact(self._epsilon)) * weight / total for name, weight in weights.items()}
 
     def __len__(self) -> int:
-        """Return how many keys are currently assigned to nodes through the method `place`."""
+        """Return the number of keys that were added with `place` and have not been released."""
         return len(self._node_of)
 
     def __repr__(self) -> str:

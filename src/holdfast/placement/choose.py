@@ -1,24 +1,26 @@
-"""Choose: an extension of jump consistent hashing in which any node can be removed.
+"""The `Choose` algorithm: a variant of jump consistent hashing that allows any node to be removed.
 
-Nodes are in numbered slots, and a removed node leaves its slot empty. Each key has its own order of all slots (see
-`jump.walk`), and lives on the first slot in this order that has a node. If no slot is empty, the result is that of jump
-consistent hashing, as published.
+Nodes sit in numbered slots, and a removed node leaves its slot empty. Each key ranks all slots in its own order
+(see `jump.walk`), and goes to the first slot that has a node. With no empty slots, the result equals that of
+standard jump consistent hashing.
 
-*Movement is minimal.* A key's order of slots does not depend on which slots have nodes. Adding or removing a slot at
-the end does not change the order of the others. So when a node is removed, only its keys move, each to the next node in
-its order; that spreads them evenly over all other nodes. A new node takes the first empty slot, or a new one at the
-end, and gets exactly the keys that prefer this slot. The same holds for all copies of a key.
+*As few keys as possible move.* A key's order does not depend on which slots have nodes. Adding or removing the last
+slot does not reorder the others either. So when a node is removed, only its keys move, each to its next choice. That
+spreads them evenly over the other nodes. A new node takes the first empty slot, or a new slot at the end. It gets
+exactly the keys that prefer that slot. The same holds for all replicas of a key.
 
-*History does not matter*, only which node is in which slot. In AnchorHash and MementoHash the order of removals
-matters, too, because a removed bucket refers to the one that replaced it at that time. So two programs that learn of
-the same removals in different orders disagree.
+*The order of removals does not matter*, only which node is in which slot. It does matter in the algorithms AnchorHash
+and MementoHash, where a removed bucket points to the one that replaced it at the time. With those, two programs
+disagree if they learn of the same removals in different orders.
 
-*Cost.* A key whose first slot has a node needs one jump, about ln(slots) steps, however many other slots are empty.
-Each further slot in a key's order costs about ln(slots) steps more. The average over all keys with 1000 slots was 6
-jumps after half of the nodes were removed, and 30 after nine tenths. MementoHash is faster after many removals, because
-it looks them up in a record, but this record is a history. DxHash draws slots at random until one has a node. Its table
-has a size that is a power of two, and when it has to be doubled, keys move between nodes that stay. After a fleet has
-shrunk for good, make a new placement, and a plan for the move.
+*Cost.* Finding a key's first slot takes one jump hash, or about ln(slots) steps, however many slots are empty.
+Each further slot that has to be tried costs about as much again. With 1000 slots, a lookup averaged 6 jump
+hashes when half were empty, and 30 when nine tenths were. So if many nodes are gone for good, create a new
+`Choose` and migrate the data to it.
+
+*Alternatives.* MementoHash is faster after many removals, but only because it keeps a history of them.
+DxHash draws random slots until one has a node. Its table size is a power of two, and doubling it moves keys
+even between unchanged nodes.
 """
 
 from __future__ import annotations

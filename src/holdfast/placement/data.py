@@ -1,4 +1,6 @@
-"""Checks of the plain data that describes a placement, and of names that users give."""
+"""Validates input for hash rings and similar algorithms: their saved form, as `to_dict` returns it, and
+node names given by users.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ def node_data(node: Node) -> dict[str, Any]:
 
 
 def algorithm_in(data: object) -> object:
-    """Return the name of the hashing algorithm from ``data``, the dict that a placement's `to_dict` has produced.
+    """Return the name of the algorithm in ``data``, a hash ring or similar object that was saved with `to_dict`.
 
     Raises `Misuse` if the data is malformed, or was written by a newer release of holdfast.
     """
@@ -32,7 +34,8 @@ def algorithm_in(data: object) -> object:
         )
     if version > VERSION:
         raise Misuse(
-            f"a placement's data has version {shown(version)}, but this release reads up to {VERSION}: upgrade holdfast"
+            f"cannot load the saved assignment of keys to nodes: its data has version {shown(version)}, but "
+            f"this release reads up to {VERSION}: upgrade holdfast"
         )
     if "algorithm" not in fields:
         raise Misuse("a placement's saved data lacks the field 'algorithm'")
@@ -64,8 +67,8 @@ def checked_fields(data: object, what: str, *required: str, optional: str = "") 
 
 
 def checked_slots(slots: object, nodes: Mapping[str, Node]) -> tuple[str | None, ...]:
-    """Validate and return the ``slots`` field of a saved placement (a mapping of keys to nodes): the node name in each
-    slot, or None for an empty slot.
+    """Validate and return ``slots``, a list of node names read from a saved hash ring or similar object. The list may
+    have gaps, written as None.
 
     Raises `Misuse` unless it is a list that names each of ``nodes`` exactly once.
     """
@@ -77,7 +80,8 @@ def checked_slots(slots: object, nodes: Mapping[str, Node]) -> tuple[str | None,
     names = tuple(cast(list[str | None], slots))
     if sorted(name for name in names if name is not None) != sorted(nodes):
         raise Misuse(
-            "the saved key placement is invalid: its 'slots' must contain each node once, with null for an empty slot"
+            "the saved assignment of keys to nodes is invalid: its list 'slots' must contain each node once, "
+            "with null for a gap in the list"
         )
     return names
 
@@ -88,7 +92,9 @@ def checked_exclude(exclude: Iterable[str]) -> frozenset[str]:
     Raises `Misuse` if it is not a collection of strings.
     """
     if isinstance(exclude, str | bytes):
-        raise Misuse(f"exclude must be a set of names, not one name: write {{{shown(exclude)}}}")
+        raise Misuse(
+            f"exclude must be a set of names, not one name: to put the name in a set, write {{{shown(exclude)}}}"
+        )
     names: list[object] = list(exclude)
     for name in names:
         if not isinstance(name, str):

@@ -1,4 +1,6 @@
-"""Describes a change of nodes, and how much data it moves, in a few sentences."""
+"""Writes a short summary for users of which nodes (servers) are added, removed or changed, and how
+much data moves as a result.
+"""
 
 from __future__ import annotations
 
@@ -60,6 +62,6 @@ def loser(step: Step) -> str:
     """Return the name of the node that gives up data in ``step``, one step of a plan for moving
     data after a change of nodes.
     """
-    # `step.drop`, if set, is the node that deletes its copy of the data in this step. If no node does, use the node
+    # Return the node that deletes its copy in this step (`drop`). If no copy is deleted, return the node
     # that the data is copied from.
     return step.source if step.drop is None else step.drop

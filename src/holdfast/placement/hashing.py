@@ -1,7 +1,7 @@
-"""Hash functions for keys, whose results are the same on every machine and in every language.
+"""Hash functions for keys. They give the same results on every machine and in every programming language.
 
 The default is XXH64. The package `xxhash` computes it if it is installed. Otherwise the slower Python code in this file
-gives the same results. (The C kernel has its own implementation.)
+gives the same results. Holdfast's C extension has its own implementation.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ _P5 = 0x27D4EB2F165667C5
 _LANES = [struct.Struct(f"<{count}Q").unpack_from for count in range(4)]
 
 
-# The bit rotations in the following functions are not masked to 64 bits, because the product or sum
-# that follows each of them is.
+# The functions below do not mask a bit rotation to 64 bits. Each rotation feeds into a product or sum, and
+# masking that result is enough.
 def _round(acc: int, lane: int) -> int:
     acc = (acc + lane * _P2) & _MASK
     return ((acc << 31 | acc >> 33) * _P1) & _MASK
@@ -117,7 +117,7 @@ def hasher_of(name: str) -> Hasher | None:
         except ImportError:
             raise Unsupported("the hash xxh3_64 needs the package xxhash: pip install xxhash") from None
         return xxh3_64_intdigest
-    raise Misuse(f"no hash is called {shown(name)}; known: xxh64, xxh3_64, md5, sha1, sha256, blake2b, fnv1a_64")
+    raise Misuse(f"unknown hash function {shown(name)}; known: xxh64, xxh3_64, md5, sha1, sha256, blake2b, fnv1a_64")
 
 
 def is_whole(value: object) -> TypeGuard[int]:

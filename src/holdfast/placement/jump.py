@@ -1,14 +1,14 @@
-"""Jump consistent hashing, and an extension that gives each key an order of all slots.
+"""Jump consistent hashing, which assigns keys to numbered buckets, and an extension that ranks all buckets for a key.
 
-The algorithm is by Lamping and Veach ("A fast, minimal memory, consistent hash algorithm", 2014).
+The algorithm is by Lamping and Veach ("A fast, minimal memory, consistent hash algorithm", 2014). The code calls their
+buckets slots, and numbers them the same way.
 
-Slot i is the paper's bucket i. The first slot of a key is the published function of its 64-bit hash, so other
-implementations agree. One can think of this function as adding the slots one by one: slot n becomes the key's first
-slot with probability 1 / (n + 1).
+A key's first slot is computed from its 64-bit hash exactly as in the paper, so other implementations agree. Imagine
+adding the slots one by one: slot n takes over the key with probability 1 / (n + 1).
 
-`walk` extends this to an order of all slots. Slot n is inserted at one of the n + 1 positions in the order of the
-earlier slots, with equal probability. So one more slot does not change the order of the others, and neither does
-skipping empty slots.
+`walk` ranks all slots in a similar way. It inserts slot n into the ranking of the earlier slots, at any of the n + 1
+positions with equal probability. So adding a slot never reorders the others. A caller can also skip slots that have no
+node, and the rest keep their order.
 """
 
 from __future__ import annotations
@@ -39,8 +39,9 @@ def walk(key_hash: int, slots: int) -> Iterator[int]:
     """Yield the indexes of all nodes in a key's order of preference: the first gets the key,
     the next ones its replicas.
     """
-    # `slots` is the number of nodes. The order is built up step by step, and its first k nodes depend only on the first
-    # k hashes derived from `key_hash`. That way, asking for more replicas of a key never moves the existing ones.
+    # `slots` is how many indexes there are to order. Each position in the order has its own hash,
+    # derived from `key_hash`. No position depends on the hashes of later ones, so asking for more
+    # replicas never moves the existing ones.
     inserted: dict[int, int] = {}
     begin, end = 0, min(4, slots)
     while begin < slots:
@@ -88,7 +89,8 @@ class Jump(Placement):
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         if None in names:
             raise Misuse(
-                "Jump can't have empty slots (gaps in its list of nodes), since only its last node can be removed"
+                "the algorithm Jump can't have empty slots (gaps in its list of nodes), since only its last "
+                "node can be removed: use the algorithm Choose to remove other nodes"
             )
         return JumpFinder(len(names))
 

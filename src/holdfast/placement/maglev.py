@@ -93,11 +93,11 @@ class Maglev(Placement):
 
 
 def _filled(size: int, order: list[str], slots: list[int], shares: list[float]) -> array[int]:
-    """Build and return a Maglev hashing lookup table with ``size`` entries, each of which identifies the node
-    for the keys that hash to it.
+    """Build the lookup table for Maglev hashing. Each of its ``size`` entries holds the ID of a node.
+
+    The three lists have one item for each node. ``order`` has the names, ``slots`` the IDs, and
+    ``shares`` the relative weights.
     """
-    # `order` lists the names of the nodes. For each of them, `slots` gives the number to store in the table, and
-    # `shares` the node's relative share of the table's entries.
     at = array("I", [xxh64(name.encode(), 0) % size for name in order])
     steps = array("I", [xxh64(name.encode(), 1) % (size - 1) + 1 for name in order])
     equal = min(shares) == max(shares)

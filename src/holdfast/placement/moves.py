@@ -34,8 +34,9 @@ RangeMoves = tuple[int, int, tuple[Move, ...]]
 
 
 def check_pair(before: PlacementView, after: PlacementView, replicas: int) -> None:
-    """Raise `Misuse` if no data migration can be planned from ``before`` to ``after``, two placements
-    (mappings of keys to nodes).
+    """Check that data can be migrated from ``before`` to ``after``, two hash rings or similar objects.
+
+    Raise `Misuse` if their settings differ, if either has no nodes, or if ``replicas`` is out of range.
     """
     # Only the nodes may differ between `before` and `after`. A change of any other setting, such as the hashing
     # algorithm, would move nearly every key.
@@ -43,10 +44,16 @@ def check_pair(before: PlacementView, after: PlacementView, replicas: int) -> No
     different = [f"{rule} is {one.get(rule)!r} before and {two.get(rule)!r} after" for rule in {**one, **two}
                  if one.get(rule) != two.get(rule)]  # fmt: skip
     if different:
-        raise Misuse(f"the placements have different settings, so nearly every key would move: {'; '.join(different)}")
+        raise Misuse(
+            "cannot plan the data migration: the old and new assignments of keys to nodes have different "
+            f"settings, so nearly every key would move: {'; '.join(different)}"
+        )
     for placement, when in ((before, "before"), (after, "after")):
         if not len(placement):
-            raise Misuse(f"there are no nodes {when} the change, so there is nothing to plan")
+            raise Misuse(
+                f"there are no nodes {when} the change, so there is nothing to plan: a data migration needs at "
+                "least one node both before and after"
+            )
     most = max(len(before), len(after))
     if not is_whole(replicas) or not 1 <= replicas <= most:
         raise Misuse(f"replicas must be a whole number from 1 to {most} (the number of nodes), not {shown(replicas)}")
@@ -63,7 +70,9 @@ def _rules(placement: PlacementView) -> dict[str, object]:
 def key_moves(
     before: PlacementView, after: PlacementView, keys: Iterable[AnyKey], replicas: int = 1
 ) -> Iterator[tuple[int, list[tuple[AnyKey, Move]]]]:
-    """Find the keys whose data must be copied when one placement is replaced by another."""
+    """Find which of ``keys`` must be copied to other nodes when ``after`` replaces ``before``. Both are
+    hash rings or similar objects.
+    """
     # The keys are looked up in chunks. For each chunk, yield its number of keys, and a list of the keys that move, each
     # with its `Move`.
     if isinstance(keys, str | bytes):
@@ -86,7 +95,8 @@ def key_moves(
 def range_moves(before: PlacementView, after: PlacementView, replicas: int) -> Iterator[RangeMoves]:
     """Yield the hash ranges whose data must be copied when the hash ring changes from ``before`` to ``after``.
 
-    Each item is ``(first hash, last hash, moves)``. ``replicas`` is the number of copies of each key.
+    Each item has the first and last hash of a range, and a tuple of `Move` objects. Each `Move` says from which node to
+    which the range is copied. ``replicas`` is the number of copies of each key.
     """
     # The hash ranges are yielded in ascending order.
     olds, news = before.arcs(min(replicas, len(before))), after.arcs(min(replicas, len(after)))
@@ -114,9 +124,9 @@ def _moves(old: Sequence[str], new: Sequence[str], zones: Mapping[str, str | Non
     """Return a `Move` for each node that needs a copy of a key, when the key's replicas change from the nodes ``old``
     to the nodes ``new``. ``zones`` maps nodes to their availability zones.
     """
-    # Each node that gains the key copies it from a node that still keeps it after the change, in the same zone if
-    # possible. If there is none, it copies from a node that loses the key. Such a node deletes the key only after the
-    # last copy was made, because other nodes may still need it as their source.
+    # The best source for a new replica is a node that keeps the key, preferably in the same zone. If no node
+    # keeps the key, the source is a node that gives it up. That node must not delete the key while other nodes
+    # still have to copy from it.
     came = [name for name in new if name not in old]
     if not came:
         return ()
@@ -137,8 +147,10 @@ def _zones(before: PlacementView, after: PlacementView) -> dict[str, str | None]
 
 
 def fair_copies(nodes: Mapping[str, Node], replicas: int = 1) -> dict[str, float]:
-    """Return each node's fair share of the ``replicas`` copies of a key, according to its weight. A share is an average
-    number of copies, between 0 and 1.
+    """Return the fraction of all keys that each node should store, according to its weight.
+
+    ``replicas`` is the number of nodes that store each key. For example, with 2 replicas on 4 equal nodes, each node
+    should store 0.5 of the keys.
     """
     # A node stores at most one copy of a key, so there cannot be more copies than nodes.
     left, weight = float(min(replicas, len(nodes))), sum(node.weight for node in nodes.values())

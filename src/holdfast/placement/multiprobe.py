@@ -1,9 +1,12 @@
-"""Multi-probe consistent hashing (Appleton and O'Reilly, 2015): a ring with one point for each node.
+"""Multi-probe consistent hashing (Appleton and O'Reilly, 2015): a hash ring with only one point for each node.
 
-Instead of many points for each node, a key has several probes on the ring. It belongs to the node whose point follows
-most closely after one of its probes. Probe i, counted from 0, is ``mix(hash + i * 0x9E3779B97F4A7C15)``. The point of a
-node is ``mix(XXH64(name))``. Of equal distances the one of the first probe counts, and of equal points the one whose
-name sorts first.
+Each key is hashed to several positions on the ring, called probes. From each probe, measure the distance to the next
+node's point. The key belongs to the node with the shortest distance.
+
+Probe i, counted from 0, is at ``mix(hash + i * 0x9E3779B97F4A7C15)``, where ``hash`` is the key's hash and ``mix`` is
+the finalizer of SplitMix64. A node's point is at ``mix(XXH64(name))``.
+
+If two distances are equal, the earlier probe wins. If two nodes have the same point, the name that sorts first wins.
 """
 
 from __future__ import annotations
@@ -95,7 +98,10 @@ class MultiProbe(Placement):
         self, nodes: Iterable[str] | Mapping[str, float | Node] = (), *, probes: int = 21, hash: str = DEFAULT_HASH
     ) -> None:
         if not is_whole(probes) or not 1 <= probes <= MAX_PROBES:
-            raise Misuse(f"probes must be a whole number from 1 to {MAX_PROBES}, not {shown(probes)}")
+            raise Misuse(
+                f"probes must be a whole number from 1 to {MAX_PROBES}, not {shown(probes)}: it is how many "
+                "positions on the hash ring are tried for each key"
+            )
         self._probes = probes
         super().__init__(nodes, hash=hash)
 

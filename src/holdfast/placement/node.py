@@ -1,4 +1,6 @@
-"""The attributes of a node in a placement."""
+"""Defines `Node`: the weight and zone of a server on a hash ring, or in another algorithm
+that assigns keys to servers.
+"""
 
 from __future__ import annotations
 

@@ -36,18 +36,21 @@ Span = tuple[float, float]
 class ShareBar(NamedTuple):
     """A bar in a chart that shows how much data a server has."""
 
-    # `paint` is the colour of the bar; it is empty if the bar sums up several nodes. `before` is the share before a
-    # change of nodes, or None if there is no change.
-
     name: str
+    # The server's earlier fraction of all data, in a before-and-after chart. None in any other chart.
     before: float | None
     now: float
+    # The colour of the bar. It is empty if the bar stands for several servers together.
     paint: str
 
 
 def picture(placement: Placement, shares: Balance | None = None, caption: str = "") -> str:
-    """Return an SVG picture that shows how much data each server has."""
-    # For a hash ring, it also shows the nodes' ranges.
+    """Return an SVG bar chart of each node's share of the keys. For a hash ring, also draw the ring with
+    each node's ranges of hashes.
+
+    ``placement`` is the hash ring or similar object that assigns keys to nodes. ``shares`` holds the shares to draw; by
+    default they are computed from ``placement``.
+    """
     placement = placement.copy()
     shares = shares or balance(placement)
     paints = _paints(placement.nodes)
@@ -108,10 +111,11 @@ def _middle(canvas: Canvas, centre: tuple[float, float], big: str, below: str) -
 
 
 def _bars(canvas: Canvas, rows: Sequence[ShareBar], x: float, top: float, width: float, beside: float = 0) -> float:
-    """Draw a bar chart of each server's share of the data, starting at (``x``, ``top``). Return the y
-    coordinate of its bottom edge.
+    """Draw a bar chart with one bar for each of ``rows``, and return the y coordinate of its bottom edge.
+
+    The chart's top left corner is at (``x``, ``top``). If a drawing stands next to the chart, pass its height as
+    ``beside`` to centre the bars vertically against it.
     """
-    # `beside` is the height of a picture to the left of the bars, which are centred next to it.
     rows = _summed(rows)
     columns = 1 if len(rows) <= COLUMN else 2
     lines = -(-len(rows) // columns)
@@ -147,9 +151,10 @@ def _bar(
 
 
 def _summed(rows: Sequence[ShareBar]) -> Sequence[ShareBar]:
-    """Limit a bar chart of the servers' shares of the data to `ROWS` bars, by merging servers into one "N others" bar.
+    """Shorten a bar chart of the servers' shares of the data to at most `ROWS` bars.
 
-    The servers with the smallest shares, or with the smallest changes if the chart shows a change, are merged.
+    The smallest bars are merged into one, labelled "N others". In a before-and-after chart, the bars that
+    changed least are merged instead.
     """
     if len(rows) <= ROWS:
         return rows
@@ -225,8 +230,8 @@ def _sliced(arcs: Sequence[tuple[int, Owner]]) -> Iterator[tuple[int, Owner]]:
             owed[owner] += min(last, end) - start + 1
             start = min(last, end) + 1
             index += last <= end
-        # The ring is drawn in equal slices, each with a single owner. Give this slice to the owner whose drawn area is
-        # so far the furthest below its true share, so that small shares are visible too.
+        # The ring is drawn in equal slices, each in one owner's colour. `owed` is how much of each owner's range has
+        # not been drawn yet. Giving the slice to whoever is owed most lets many tiny ranges add up to a visible slice.
         owner = max(owed, key=owed.__getitem__)
         owed[owner] -= size
         yield end, owner
@@ -304,10 +309,11 @@ def _paint_flows(
 
 
 def apart(places: Sequence[float], least: float, low: float, high: float) -> list[float]:
-    """Return the sorted label positions ``places`` of a chart, shifted so that neighbours are at least
-    ``least`` apart and do not overlap.
+    """Spread out the labels of a chart so that they do not overlap, and return their new positions.
+
+    ``places`` has the preferred positions, in ascending order. ``least`` is the minimum distance between neighbours.
+    Labels are also moved into the range from ``low`` to ``high``.
     """
-    # The labels are also moved, if necessary, into the range from `low` to `high`.
     found: list[float] = []
     for place in places:
         found.append(max(place, low, found[-1] + least if found else low))

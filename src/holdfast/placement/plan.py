@@ -1,8 +1,10 @@
-"""Plans: the steps that move data when the nodes of a placement change.
+"""Migration plans: the steps that move data when nodes (servers) join or leave a hash ring or similar structure.
 
-A step copies one range of hashes, or some keys, from a node that has them to a node that needs them. The steps depend
-only on the two placements and the keys. So a plan that is made again, or read from a file, has the same steps. A step
-may be done twice. So after a crash, continue with the first step that was not recorded as done.
+A step copies one range of hashes, or a list of keys, from a node that has them to a node that needs them. The
+steps depend only on the old ring, the new ring and the keys. Computing a plan again, or loading it from a file,
+therefore gives the same steps.
+
+It is safe to repeat a step. After a crash, continue with the first step that was not recorded as done.
 """
 
 from __future__ import annotations
@@ -44,10 +46,8 @@ class Step:
 
     @property
     def size(self) -> int:
-        """The amount of data that this step copies to another node.
-
-        For a step that copies a range of hashes, this is the length of the range. For a step that copies a list of
-        keys, it is the number of keys.
+        """The size of this step of a data migration: how many keys it copies, or how many
+        hash values its range covers.
         """
         raise NotImplementedError
 
@@ -108,9 +108,11 @@ class Plan:
 
     @property
     def least(self) -> float:
-        """The minimum fraction of all stored data that has to move for each node to end up with its new share.
+        """The smallest fraction of the stored data that any migration would have to move to
+        give each node its new share.
 
-        This plan may move more than that (see `moved`), namely if some nodes both receive data and give data away.
+        Compare it with `moved`, the fraction that is actually moved. That is larger if some nodes
+        both receive and give up data.
         """
         gain: Counter[str] = Counter()
         for step in self.steps:
@@ -153,8 +155,8 @@ class Plan:
         return ranges[start:stop]
 
     def place(self, key: Key) -> int:
-        """Return the hash of ``key``. This rebalancing plan uses it to look up the steps that
-        copy the key to other servers.
+        """Return the position of ``key`` on the hash ring, which is its hash. A migration plan uses it to tell which of
+        the ranges to be copied contains the key.
         """
         hasher = hasher_of(self.hash)
         return hash_key(key) if hasher is None else hasher(key_bytes(key))
@@ -175,9 +177,10 @@ class Plan:
         """Carry out this data migration plan by calling ``move`` with each step. After each step,
         yield how many steps are done.
 
-        The steps run only while you iterate over the result. To be able to resume after a crash, save each number that
-        is yielded, and pass the last one as ``done``. The interrupted step is then repeated, so ``move`` has to cope
-        with data that was moved already.
+        The steps run only while you iterate over the result.
+
+        To be able to resume after a crash, save each number ``n`` that is yielded. Then call ``apply(move, done=n)``
+        with the last one. The interrupted step is repeated, so ``move`` must cope with data that was already moved.
         """
         if not is_whole(done) or not 0 <= done <= len(self.steps):
             raise Misuse(
@@ -221,21 +224,28 @@ class Plan:
             raise Misuse(f"a plan's data must be a mapping, as returned by Plan.to_dict(), not {type(data).__name__}")
         version = data.get("version")
         if not is_whole(version) or version < 1:
-            raise Misuse(f"the version of a plan's data must be a positive integer, not {shown(version)}")
+            raise Misuse(
+                "cannot load the saved plan for moving keys: its 'version' must be a positive integer, not "
+                f"{shown(version)}"
+            )
         if version > VERSION:
             raise Misuse(
-                f"a plan's saved data has format version {version}, but this release reads only up to "
-                f"{VERSION}: upgrade holdfast"
+                f"cannot load the saved plan for moving keys: its data has format version {version}, but this "
+                f"release reads only up to {VERSION}: upgrade holdfast"
             )
         try:
             texts = {name: check_name(data[name], name) for name in ("before", "after", "algorithm", "hash")}
             replicas, copies, keys, ideal = data["replicas"], data["copies"], data["keys"], data["ideal"]
             steps = tuple(_read_step(number, step, keys is None) for number, step in enumerate(data["steps"]))
         except KeyError as missing:
-            raise Misuse(f"cannot load the saved plan for moving keys: its data lacks the field {missing}") from None
+            raise Misuse(
+                f"cannot load the saved plan for moving keys: its data lacks the field {missing}; pass "
+                "Plan.from_dict() everything that Plan.to_dict() returned"
+            ) from None
         except (TypeError, AttributeError) as wrong:
             raise Misuse(
-                f"the plan cannot be loaded, because this is not a plan's data as written by Plan.to_dict(): {wrong}"
+                "cannot load the saved plan for moving keys: its data is not in the format that "
+                f"Plan.to_dict() returns: {wrong}"
             ) from None
         for count in (replicas, copies, 0 if keys is None else keys):
             if not is_whole(count) or count < 0:
@@ -255,7 +265,9 @@ class Plan:
 
 
 def make_plan(before: PlacementView, after: PlacementView, keys: Iterable[Key] | None, replicas: int) -> Plan:
-    """Return which data must move between servers when one placement is replaced by another."""
+    """Return a plan of which data to move between servers when ``after`` replaces ``before``. Both are
+    hash rings or similar objects.
+    """
     # Neither placement may be changed during this call.
     check_pair(before, after, replicas)
     found: tuple[tuple[Step, ...], int | None]
@@ -286,8 +298,8 @@ def _key_steps(
         for key, move in moving:
             found[move].append(key)
     steps: list[KeyStep] = []
-    # Each step copies keys, and may then delete them from a node. Put the steps that only copy first, so that no step
-    # reads from a node that has already deleted its keys.
+    # A step may delete the keys that it has copied from their old node. Another step may need to copy the same keys
+    # from that node, so the steps that delete nothing come first.
     for move in sorted(found, key=lambda move: (move.drop is not None, move.source, move.target, move.drop)):
         ordered = sorted(found[move], key=key_bytes)
         for start in range(0, len(ordered), KEYS_A_STEP):
@@ -342,5 +354,8 @@ def _check_order(steps: tuple[RangeStep, ...]) -> None:
     span = (0, -1)
     for step in steps:
         if (step.first, step.last) != span and not end < step.first <= step.last:
-            raise Misuse(f"the hash ranges in a saved plan must be sorted and not overlap; step {step.number} is wrong")
+            raise Misuse(
+                "cannot load the saved plan for moving keys: its hash ranges must be sorted and not overlap; in "
+                f"its list 'steps', step {step.number} is wrong"
+            )
         span, end = (step.first, step.last), step.last

@@ -1,7 +1,7 @@
-"""Placements that are compatible with other software: ketama, as in clients of memcached, and the hashing of Envoy.
+"""Hashing algorithms that assign keys to nodes exactly as other software does: memcached clients (ketama) and Envoy.
 
-They assign keys exactly as the originals do, oddities included. In all of them, a change of nodes may move keys between
-nodes that stay. For new systems `HashRing` is the better choice.
+They reproduce the oddities of the originals. In all of them, adding or removing a node may also move keys between other
+nodes. For new systems, `HashRing` is the better choice.
 """
 
 from __future__ import annotations
@@ -67,9 +67,10 @@ class Ketama(_Circle):
     Name the nodes as in the configuration of that software, usually ``host:port``. The default port, 11211, may be left
     out. ``hash`` is ``md5``, ``fnv1a_64`` or ``one_at_a_time``.
 
-    ``points`` is the number of points on the ring for a node of average weight. It is either 160, which allows nodes to
-    have weights, or 100, which does not. A node of low weight may get no keys at all, and changing one weight also
-    moves keys between other nodes.
+    ``points`` is the number of points on the ring for a node of average weight. It selects one of libmemcached's two
+    modes: 160 for the weighted mode, or 100 for the mode without weights.
+
+    A node of low weight may get no keys at all. Changing one node's weight also moves keys between other nodes.
     """
 
     algorithm: ClassVar[str] = "ketama"
@@ -78,7 +79,8 @@ class Ketama(_Circle):
     def __init__(self, nodes: Nodes = (), *, points: int = 160, hash: str = "md5") -> None:
         if points not in (160, 100):
             raise Misuse(
-                f"points must be 160 or 100 (to match libmemcached's ketama without weights), not {shown(points)}"
+                f"points must be 160 or 100, not {shown(points)}: ketama puts 160 points per node on the hash "
+                "ring, or 100 in libmemcached's mode without weights"
             )
         self._count = points
         super().__init__(nodes, hash=hash)
@@ -90,7 +92,9 @@ class Ketama(_Circle):
 
     def _hasher_of(self, hash: str) -> Hasher:
         if hash not in _KETAMA_HASHES:
-            raise Misuse(f"the hash of ketama must be {' or '.join(_KETAMA_HASHES)}, not {shown(hash)}")
+            raise Misuse(
+                f"the hash function (hash=) of ketama must be {' or '.join(_KETAMA_HASHES)}, not {shown(hash)}"
+            )
         return _KETAMA_HASHES[hash]
 
     def _points(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Iterator[tuple[int, int]]:
@@ -111,7 +115,10 @@ class Ketama(_Circle):
         # libmemcached computes with single precision, so do the same here.
         if self._count == 100:
             if any(node.weight != 1 for node in nodes.values()):
-                raise Unsupported("ketama with points=100 supports no weights; with points=160 it does")
+                raise Unsupported(
+                    "ketama with points=100 supports no weights: remove the weights from the nodes, or use "
+                    "points=160 (points on the hash ring per node)"
+                )
             return [100] * len(nodes)
         total = _single(sum(node.weight for node in nodes.values()))
         shares: list[int] = []
@@ -124,8 +131,9 @@ class Ketama(_Circle):
 class EnvoyRing(_Circle):
     """A hash ring that assigns keys exactly as the load-balancing policy ``RING_HASH`` of Envoy does.
 
-    Nodes are addresses such as ``10.0.0.1:80``, or host names. Give them in Envoy's order, because it affects how many
-    points each node gets. The ring has at least ``min_size`` points, and at most about ``max_size``.
+    Nodes are addresses such as ``10.0.0.1:80``, or host names. List them in the same order as Envoy does, because the
+    order affects how many points (virtual nodes) each gets on the ring. The ring has at least ``min_size`` points, and
+    at most about ``max_size``.
     """
 
     algorithm: ClassVar[str] = "envoy-ring"
@@ -156,7 +164,7 @@ class EnvoyRing(_Circle):
 
     def _hasher_of(self, hash: str) -> Hasher | None:
         if hash != DEFAULT_HASH:
-            raise Misuse(f"the hash of Envoy's ring must be {DEFAULT_HASH}, not {shown(hash)}")
+            raise Misuse(f"the hash function (hash=) of Envoy's ring must be {DEFAULT_HASH}, not {shown(hash)}")
         return None
 
     def _points(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Iterator[tuple[int, int]]:
@@ -184,10 +192,11 @@ class EnvoyRing(_Circle):
 
 
 def ketama_libmemcached(nodes: Nodes = (), *, weighted: bool = True) -> Ketama:
-    """Return a hash ring that assigns keys exactly as libmemcached does in its mode KETAMA_WEIGHTED.
+    """Return a hash ring that assigns keys exactly as libmemcached does.
 
-    With ``weighted=False``, it follows the mode KETAMA on x86 processors. On ARM, libmemcached itself may assign keys
-    with non-ASCII characters to other nodes in this mode.
+    By default the ring matches libmemcached's mode KETAMA_WEIGHTED. Pass ``weighted=False`` to match its mode
+    KETAMA, as it behaves on x86 processors. On ARM, libmemcached's KETAMA may give different results for keys
+    with non-ASCII characters.
     """
     return Ketama(nodes) if weighted else Ketama(nodes, points=100, hash="one_at_a_time")
 
@@ -204,7 +213,8 @@ def ketama_twemproxy(nodes: Nodes = (), *, hash: str = "fnv1a_64") -> Ketama:
 def envoy_ring_hash(nodes: Nodes = (), *, minimum_ring_size: int = 1024, maximum_ring_size: int = 1 << 23) -> EnvoyRing:
     """Return a hash ring that assigns keys exactly as the load-balancing policy ``RING_HASH`` of Envoy does.
 
-    The key is the header or cookie that Envoy hashes. Envoy must be configured to hash only one.
+    To find a request's node, look up the value of the header or cookie that Envoy hashes. This works only if Envoy is
+    configured to hash a single header or cookie.
     """
     return EnvoyRing(nodes, min_size=minimum_ring_size, max_size=maximum_ring_size)
 

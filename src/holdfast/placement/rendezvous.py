@@ -13,10 +13,11 @@ from .scores import Scores, scores_of
 
 
 class Rendezvous(Placement):
-    """Assigns keys to nodes by rendezvous hashing (highest random weight). Shares follow the weights exactly.
+    """Assigns keys to nodes by rendezvous hashing (highest random weight).
 
-    As few keys as possible move when nodes change, and weights can have any size. A lookup computes a score for every
-    node. So the algorithm is suited for tens of nodes, but not for thousands.
+    Each node's expected share of the keys is exactly proportional to its weight, however large or small the weights
+    are. As few keys as possible move when nodes change. A lookup computes a score for every node, so the algorithm
+    suits tens of nodes, but not thousands.
     """
 
     algorithm: ClassVar[str] = "rendezvous"

@@ -1,11 +1,13 @@
 """Consistent hashing on a ring, with virtual nodes (Karger et al., "Consistent hashing and random trees", 1997).
 
-Every node has many points on a circle of 2**64 hashes. A key belongs to the node whose point comes first at or after
-the key's hash.
+Every node has many points on a circle of 2**64 hashes. A key belongs to the node whose point comes first
+at or after the key's hash.
 
-Point i of a node is the hash of the node's name in UTF-8, followed by i in four little-endian bytes. Since the number
-has a fixed length, different names or numbers never give the same bytes. A node has round(points * weight) points, but
-at least one. The points depend only on the node itself. So when a node changes, keys move only to it or away from it.
+To compute a node's point i, append i as four little-endian bytes to the node's name in UTF-8, and hash the result.
+Because i always takes four bytes, no two points are hashed from the same input.
+
+A node's number of points is the option ``points`` times its weight, rounded, and at least one. Its points do not depend
+on other nodes. So when a node changes, keys move only to it or away from it.
 """
 
 from __future__ import annotations
@@ -52,7 +54,10 @@ class HashRing(Placement):
         hash: str = DEFAULT_HASH,
     ) -> None:
         if not is_whole(points) or not 1 <= points <= MAX_POINTS:
-            raise Misuse(f"points must be a whole number from 1 to {MAX_POINTS}, not {shown(points)}")
+            raise Misuse(
+                f"points must be a whole number from 1 to {MAX_POINTS}, not {shown(points)}: it is the number of "
+                "virtual nodes that each node gets on the hash ring"
+            )
         self._points = points
         super().__init__(nodes, hash=hash)
 
@@ -67,10 +72,13 @@ class HashRing(Placement):
         if not nodes:
             raise self._refuse_empty()
         if not is_whole(n) or not 1 <= n <= len(nodes):
-            raise Misuse(f"n must be a whole number from 1 to {len(nodes)} (the number of nodes), not {shown(n)}")
+            raise Misuse(
+                f"n must be a whole number from 1 to {len(nodes)} (the number of nodes), not {shown(n)}: n is how "
+                "many nodes to return for each range of hashes"
+            )
         owners: dict[int, str] = {}
         for name in sorted(nodes):
-            # If two nodes have the same point, it belongs to the first of them in alphabetical order.
+            # If two nodes hash to the same position on the ring, the one whose name sorts first gets it.
             for point in self._node_points(name, 0, self._share(nodes[name])):
                 owners.setdefault(point, name)
         points = sorted(owners)
@@ -81,8 +89,9 @@ class HashRing(Placement):
 
     @property
     def _deciding_options(self) -> tuple[str, ...]:
-        # The option `points` need not go into the ring's fingerprint, which already includes
-        # each node's number of points.
+        # These options go into the checksum that tells whether two rings assign keys alike. The option
+        # `points` (virtual nodes per node) is not needed, because the checksum already covers how many
+        # virtual nodes each node has.
         return ()
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
@@ -110,8 +119,9 @@ class HashRing(Placement):
             total = sum(map(self._share, nodes.values()))
             if total > MAX_RING_POINTS:
                 raise Misuse(
-                    f"{len(nodes):,} nodes of these weights with points={self._points} make {total:,} points, but a "
-                    f"ring has {MAX_RING_POINTS:,} at most: use fewer points, or divide all weights by one number"
+                    f"the hash ring is too large: with points={self._points}, its {len(nodes):,} nodes and "
+                    f"their weights make {total:,} points (virtual nodes), but a ring has {MAX_RING_POINTS:,} "
+                    "at most: use fewer points, or scale all weights down"
                 )
 
     def _node_points(self, name: str, start: int, stop: int) -> array[int]:

@@ -1,11 +1,16 @@
-"""The scores of rendezvous hashing: every node has a score for every key (Thaler and Ravishankar, 1998).
+"""Computes the scores for rendezvous hashing (Thaler and Ravishankar, 1998). Every node gets a score for a key, and the
+node with the lowest score gets the key.
 
-The score is ``-log2(u) / weight``, and the lowest is the best (Schindelhauer and Schomaker, 2005). u is the 64-bit
-number ``mix(hash ^ seed)``, read as a fraction of 2**64. The seed is the XXH64 hash of the node's name.
+The score is ``-log2(u) / weight`` (Schindelhauer and Schomaker, 2005). Here u is a
+pseudo-random number between 0 and 1:
 
-All machines and languages get the same scores: the logarithm comes from a table, with linear interpolation in 64-bit
-integers, and the division is a single one of two IEEE doubles. Rounding does no harm to the minimal movement of keys,
-because a node's score does not depend on the other nodes.
+    u = mix(hash of the key ^ XXH64(name of the node)) / 2**64
+
+``mix`` is the finalizer of SplitMix64.
+
+The scores are the same on all machines and in all programming languages. The logarithm is interpolated linearly from a
+table, in 64-bit integers. Only the final division uses IEEE doubles. Rounding never causes extra keys to move, because
+a node's score does not depend on the other nodes.
 """
 
 from __future__ import annotations
@@ -47,7 +52,9 @@ def log2_table() -> tuple[int, ...]:
 
 
 def minus_log2(value: int) -> int:
-    """Return ``-log2(value / 2**64)`` as an integer, which is the same on all machines."""
+    """Return ``-log2(value / 2**64)`` as a fixed-point integer, in units of ``2**-BITS``. All
+    machines get the same result.
+    """
     # Although the logarithm is approximated, the result never increases as `value` increases.
     table = log2_table()
     value |= 1
@@ -83,8 +90,8 @@ class Scores:
         return native("best", array("Q", self._seeds), array("I", self._slots), self._weights, log2_table())
 
     def walk(self, key_hash: int) -> Iterator[int]:
-        """Yield the slot numbers of all nodes in order of preference for the key with this hash, by their
-        rendezvous hashing scores.
+        """Yield the indexes of all nodes, from the best to the worst rendezvous hashing score for the key
+        whose hash is ``key_hash``.
         """
         ranked = self._ranked(self._numbers(key_hash))
         heapify(ranked)
@@ -114,10 +121,10 @@ class Scores:
 def scores_of(
     names: tuple[str | None, ...], nodes: Mapping[str, Node], known: Mapping[str, int] = MappingProxyType({})
 ) -> Scores:
-    """Return a `Scores` object for rendezvous hashing over ``nodes``. It gives each node a score for a key, and the key
-    goes to the node with the best score.
+    """Return a `Scores` object, which ranks ``nodes`` for any key by rendezvous hashing.
+
+    The object identifies each node by its index in ``names``, a list of node names with None for unused indexes.
+    ``known`` maps node names to their hashes, if these were computed earlier.
     """
-    # `names` lists the node names by slot number, with None for an unused slot. `known` maps node names to their
-    # hashes, if these have been computed already.
     slots = {name: slot for slot, name in enumerate(names) if name is not None}
     return Scores(slots, {name: node.weight for name, node in nodes.items()}, known)

@@ -42,7 +42,6 @@ def _mixed(colour: str, with_: int, part: float) -> str:
 
     ``part`` is the fraction of black or white in the result.
     """
-    # `part` is the share of black or white.
     channels = (int(colour[index : index + 2], 16) for index in (1, 3, 5))
     return "#" + "".join(f"{round(channel * (1 - part) + with_ * part):02x}" for channel in channels)
 

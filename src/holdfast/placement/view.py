@@ -1,7 +1,8 @@
-"""The reading half of every placement: which nodes a key lives on, and what identifies the placement.
+"""The read-only methods that hash rings and all similar algorithms share, such as looking up the nodes of a key, or
+computing a checksum of the configuration.
 
-The finder of an algorithm gives the first node of a key. The order of the other nodes, zones and excluded nodes are the
-same for all algorithms, and are here.
+Each algorithm has its own code to find a key's first node. This file does the rest for all of them. It orders the
+remaining nodes, spreads replicas over zones, and skips excluded nodes.
 """
 
 from __future__ import annotations
@@ -27,10 +28,9 @@ class PlacementState:
     the zones that they are in.
     """
 
-    # A zone is a group of nodes that may fail together, such as a rack. `zones` maps each node's name to its zone, and
-    # is empty if no node was given one.
-
     nodes: Mapping[str, Node]
+    # Maps each node's name to its zone, such as a rack, and is empty if no node has one. A zone is written as a tuple:
+    # ("rack-1",), or ("of its own", name) for a node without a zone.
     zones: Mapping[str, tuple[str, ...]]
     sizes: Mapping[tuple[str, ...], int]
     """The number of nodes in each zone."""
@@ -78,10 +78,20 @@ class PlacementView(Lookup):
         excluded = checked_exclude(exclude) if exclude else frozenset[str]()
         left = len(state.nodes) - sum(name in state.nodes for name in excluded)
         if not left:
-            raise Misuse("every node is excluded") if state.nodes else self._refuse_empty()
+            raise (
+                Misuse(
+                    "cannot choose a node for the key, because every node is excluded: leave at least one node out "
+                    "of exclude="
+                )
+                if state.nodes
+                else self._refuse_empty()
+            )
         if not 1 <= n <= left:
             without = " that are not excluded" if excluded else ""
-            raise Misuse(f"n must be from 1 to {left} (the number of nodes{without}), not {shown(n)}")
+            raise Misuse(
+                f"n must be from 1 to {left} (the number of nodes{without}), not {shown(n)}: n is how many nodes "
+                "to return for the key"
+            )
         return list(islice(self._preference(table, table.hash(key), excluded), n))
 
     def iterate_nodes(self, key: Key) -> Iterator[str]:
@@ -98,8 +108,8 @@ class PlacementView(Lookup):
         rings have no such ranges, and raise `Unsupported`.
         """
         raise Unsupported(
-            f"{type(self).__name__} has no ranges of hashes to assign to nodes (only HashRing does): give "
-            "keys explicitly instead"
+            f"{type(self).__name__} has no ranges of hashes: unlike HashRing, it assigns each key separately; "
+            "to plan a data migration, list the keys with keys="
         )
 
     def _order(self, table: Table, key_hash: int) -> Iterator[str]:
@@ -137,19 +147,21 @@ class PlacementView(Lookup):
         return self.get_nodes(key, 1, exclude=exclude)[0]
 
     def _refuse_empty(self) -> Misuse:
-        return Misuse("there are no nodes: add_node first")
+        return Misuse("there are no nodes: call add_node first")
 
     # The following properties and methods give information about the nodes (servers) over which keys are distributed.
 
     @property
     def nodes(self) -> Mapping[str, Node]:
-        """All nodes with their weights and zones, sorted by name. The mapping is a copy that never changes."""
+        """All nodes with their weights and zones, sorted by name. The mapping is a read-only snapshot, and does
+        not reflect later changes.
+        """
         return MappingProxyType(dict(sorted(self._table.state.nodes.items())))
 
     @property
     def slots(self) -> tuple[str | None, ...]:
-        """The names of the nodes, indexed by the slot number that this placement gives each
-        node. An unused slot is None.
+        """The names of the nodes, each at the index by which the hashing algorithm refers to it. An index
+        that no node uses holds None.
         """
         return self._table.names
 
@@ -187,8 +199,8 @@ class PlacementView(Lookup):
         for index, node in enumerate(nodes.values()):
             if node.zone is not None:
                 zones[node.zone].append(index)
-        # Leave a zone out of the fingerprint if it contains only one node, or all nodes. Such a zone does not
-        # affect where keys are placed.
+        # A zone with just one node, or with all nodes, does not affect which nodes a key goes to. Ignore such zones, so
+        # that equivalent configurations get the same checksum.
         zone_numbers = {
             index: first + 1
             for first, *others in zones.values()

@@ -1,1 +1,1 @@
-"""Commands that run as child processes: starting them, signalling them, and ending all that they started."""
+"""Runs commands as child processes: starts them, sends them signals, and stops them together with their descendants."""

@@ -44,7 +44,9 @@ def _processes() -> Iterator[ProcessState]:
 
 
 def is_group_running(group: int) -> bool:
-    """Return whether a process group has running members. Elsewhere than on Linux, zombies count as well."""
+    """Return whether a process group has running members. Zombies are ignored on Linux, but count
+    as running on other systems.
+    """
     return sys.platform != "linux" or any(one.group == group and not one.has_ended for one in _processes())
 
 

@@ -1,4 +1,6 @@
-"""Run a command while holding a lock, like ``flock``, but for many machines. POSIX only."""
+"""Runs a command while holding a distributed lock. It is like ``flock``, but the lock works
+across machines. POSIX only.
+"""
 
 from __future__ import annotations
 
@@ -41,27 +43,31 @@ def run(
 ) -> int:
     """Run ``command`` while holding the lock ``name``, and return the command's exit code.
 
-    At most ``holders`` commands hold the lock at a time; None means no limit. ``tell`` is called with a message for the
-    user if the command has to wait for the lock, and if it leaves processes behind.
+    ``holders`` is how many commands may hold the lock at a time; None means no limit. ``tell`` is called with a message
+    for the user if the command has to wait for the lock, or leaves processes behind. The command finds the fencing
+    token in the environment variable HOLDFAST_TOKEN.
 
-    The command finds the fencing token in the environment variable HOLDFAST_TOKEN. Signals are forwarded to the
-    command. If a signal asked it to end, any processes that it leaves behind get SIGTERM, and SIGKILL after ``grace_s``
-    seconds, before the lock is released. If the lease is lost, the command itself gets these two signals, too. Raises
-    `AcquireTimeout`, `LeaseLost` or `CannotStart`, and releases the lock in each case. A signal that arrives while this
-    process waits for the lock ends the process with exit code 128 + the signal's number.
+    While this process waits for the lock, a signal makes it exit with code 128 + the signal's number. Once the command
+    runs, signals are forwarded to it.
+
+    If the lease is lost, the command and its descendants are stopped: they get SIGTERM, and SIGKILL ``grace_s``
+    seconds later. After a terminating signal such as SIGINT, processes that outlive the command are stopped the same
+    way before the lock is released.
+
+    Raises `AcquireTimeout`, `LeaseLost` or `CannotStart`, and releases the lock in each case.
     """
     if os.name != "posix":
-        raise Unsupported("run needs a system with POSIX signals, to stop CMD if the lease is lost")
+        raise Unsupported("`holdfast run` needs a system with POSIX signals, to stop CMD if the lease is lost")
     if not 0 <= grace_s < math.inf:
         raise Misuse(f"grace_s must be 0 seconds or more and finite, not {grace_s!r}")
     lock = RunLock(client, name, tell, holders=holders, ttl_s=ttl_s)
-    # Check that the server answers before installing the signal handlers. Until then no lock is held, so a signal
-    # may simply kill this process.
+    # Check that the server answers. No lock is held during this check, so it needs no signal handlers: a signal
+    # may simply kill the process.
     client.ping()
     with _Signals() as signals:
         lease, token = lock.acquire(timeout_s)
         with lease:  # the end of this block raises LeaseLost if the lease was lost
-            signals.wait_for_child()
+            signals.queue_for_child()
             environment = {**environment_for_command(), "HOLDFAST_TOKEN": str(token), "HOLDFAST_NAME": name}
             child = ChildProcess(command, environment, client)
             lease.on_lost(lambda: child.end(grace_s))
@@ -90,15 +96,16 @@ class _Signals:
         # OS signals received while the child process was starting, to forward later.
         self._pending: list[int] | None = None
         self._ended_by: int | None = None
-        # The first signal starts a clean exit, in which the process leaves the lock's queue. A further signal after
-        # this time ends the process immediately.
-        self._insist_at = math.inf
+        # The monotonic time from which a repeated signal ends this process at once. The first signal sets it, and
+        # starts a clean exit that leaves the lock's queue.
+        self._force_exit_at = math.inf
         self._handling = contextlib.ExitStack()
 
-    def wait_for_child(self) -> None:
-        """Start queueing POSIX signals, to be forwarded to the child process once it runs.
+    def queue_for_child(self) -> None:
+        """Start queueing POSIX signals, to forward them once the child process runs. Call this just
+        before starting the child.
 
-        If a signal has already arrived while this process waited for the lock, exit instead.
+        If a signal has already asked this process to end, exit instead.
         """
         self._pending = []
         if self._ended_by is not None:
@@ -123,11 +130,11 @@ class _Signals:
                 self._forward(signum, self._child)
         elif self._pending is not None:
             self._pending.append(signum)
-        elif monotonic() >= self._insist_at:
+        elif monotonic() >= self._force_exit_at:
             os._exit(128 + signum)
         elif self._ended_by is None:
             self._ended_by = signum
-            self._insist_at = monotonic() + INSIST_S
+            self._force_exit_at = monotonic() + INSIST_S
             sys.exit(128 + signum)
 
     def __enter__(self) -> Self:

@@ -1,4 +1,6 @@
-"""The lock of ``holdfast run``, which one command holds alone, or several share."""
+"""The distributed lock that ``holdfast run`` holds while it runs a command. It can be exclusive, or
+shared by several commands.
+"""
 
 from __future__ import annotations
 
@@ -41,17 +43,17 @@ class HeldLock(NamedTuple):
 
 
 class RunLock:
-    """The lock that ``holdfast run`` holds while it runs a command. Up to ``holders`` commands can hold it at a
-    time; None means no limit.
+    """The lock that ``holdfast run`` holds while it runs a command.
 
-    It is built from two locks. ``lock:NAME`` is the ordinary exclusive lock that `Client.lock` returns, and it supplies
+    With ``holders=1``, the command runs alone. A higher number lets that many commands share the lock, and None means
+    no limit. ``tell`` is a callback that gets a message for the user if the command has to wait.
+
+    Two locks work together here. ``lock:NAME`` is the ordinary exclusive lock that `Client.lock` returns, and supplies
     all fencing tokens. ``shared:NAME`` can have several holders.
 
-    A command that may run alongside others briefly takes ``lock:NAME``, acquires ``shared:NAME``, and releases
-    ``lock:NAME`` again. A command that must run alone keeps ``lock:NAME`` while it waits for the holders of
-    ``shared:NAME`` to finish, so no later command can overtake it.
-
-    ``tell`` is called with a message for the user if this command has to wait.
+    A command that shares takes ``lock:NAME`` only until it has acquired ``shared:NAME``. A command that
+    runs alone keeps ``lock:NAME``, and waits for the holders of ``shared:NAME`` to finish. No later command
+    can overtake it meanwhile.
     """
 
     def __init__(
@@ -68,8 +70,8 @@ class RunLock:
             raise Misuse(f"a lock can be shared by 1 to {MOST_HOLDERS:,} holders at once, not {holders}")
         if holders != 1 and not engine.weighted:
             raise Unsupported(
-                f"the {engine.engine} engine has locks for one holder at a time only: use another engine to share "
-                "a lock among several commands"
+                f"the {engine.engine} engine does not support locks with more than one holder at a time: use "
+                "another engine to share a lock among several commands"
             )
         ttl_s = lock_options.ttl_of(engine, ttl_s)
         self._client = client
@@ -83,7 +85,10 @@ class RunLock:
             self._share = replace(whole, turnstile=replace(whole.turnstile, kind="shared"), weight=weight)
 
     def acquire(self, timeout_s: float | None) -> HeldLock:
-        """Wait for the lock, for at most ``timeout_s`` seconds. Raises `AcquireTimeout`, which names the holders."""
+        """Acquire the lock, and return its lease and fencing token.
+
+        Raise `AcquireTimeout` if that takes more than ``timeout_s`` seconds. The error names the current holders.
+        """
         lock_options.check_timeout(timeout_s)
         until = math.inf if timeout_s is None else monotonic() + timeout_s
         while True:
@@ -92,15 +97,15 @@ class RunLock:
                 return held
 
     def _take_alone(self, until: float) -> HeldLock | None:
-        """Acquire the lock in exclusive mode, and wait until all commands that hold it in shared mode have finished.
+        """Get exclusive access for ``holdfast run``, and return the lease and fencing token. ``until`` is the deadline.
 
-        Returns None if the lock was lost during that wait.
+        First take the exclusive lock, which keeps newcomers out. Then wait for the current holders of the shared lock
+        to finish. Return None if the exclusive lock was lost during that wait.
         """
         share = self._share
         if share is not None and monotonic() >= until and self._claims(share.turnstile):
-            # Other commands hold the lock in shared mode, and the timeout has run out. Fail now instead of first
-            # taking the exclusive lock. Holding it even briefly could cause another command that does not wait
-            # for the lock to fail as well.
+            # There is no time left to wait for the holders of the shared lock, so give up without taking the exclusive
+            # lock. Holding it even briefly could make another `holdfast run` with a zero timeout fail needlessly.
             raise self._not_acquired()
         lease = self._take(self._lock, until)
         try:
@@ -113,11 +118,11 @@ class RunLock:
         return HeldLock(lease, lease.token) if lease.is_held else None
 
     def _join(self, until: float) -> HeldLock | None:
-        """Acquire the lock of ``holdfast run`` in shared mode, waiting at most until the time ``until``.
+        """Get shared access for ``holdfast run``, and return the lease and fencing token. ``until`` is the deadline.
 
-        This uses two underlying locks: it acquires an exclusive one, then a shared one, and then releases the
-        exclusive one. Return None if the exclusive lock was lost midway, because another command may then be
-        running with exclusive access.
+        Take the exclusive lock, acquire the shared lock, and release the exclusive lock again. If the exclusive
+        lock was lost in between, another process may have taken it and be running alone. In that case, give up the
+        shared lock and return None.
         """
         assert self._share is not None
         lease = self._take(self._lock, until)
@@ -139,15 +144,15 @@ class RunLock:
         lease = lock.try_acquire()
         if lease is not None:
             return lease
-        if monotonic() >= until and spec is self._lock and not self._is_alone and self._others_join():
+        if monotonic() >= until and spec is self._lock and not self._is_alone and self._is_busy_only_briefly():
             until = monotonic() + JOINING_S
         left_s = until - monotonic()
         if left_s > 0:
-            if left_s == math.inf and self._started_us():
+            if left_s == math.inf and self._is_held_by_ancestor():
                 raise Misuse(
-                    f"{self._lock.turnstile.address} is held by a holdfast run that started this one (an "
-                    "ancestor process), so waiting for it would deadlock: use another lock name, or run the "
-                    "inner command without holdfast"
+                    f"{self._lock.turnstile.address} is held by an outer `holdfast run` (an ancestor "
+                    "process), so waiting for it would deadlock: use another lock name, or run the inner "
+                    "command without holdfast"
                 )
             if holders := self._holders():
                 self._tell(f"waiting for {self._lock.turnstile.address}, held by {holders}")
@@ -155,8 +160,8 @@ class RunLock:
                 return lock.acquire(None if left_s == math.inf else left_s)
         raise self._not_acquired()
 
-    def _started_us(self) -> bool:
-        """Return whether this process is a descendant of the `holdfast run` process that currently holds this lock."""
+    def _is_held_by_ancestor(self) -> bool:
+        """Return whether the lock is held by an outer ``holdfast run``, one that is an ancestor of this process."""
         turnstile = self._lock.turnstile
         if os.environ.get("HOLDFAST_NAME") != turnstile.name:
             return False
@@ -166,12 +171,12 @@ class RunLock:
         # values. So also check that the lock's holder is an ancestor of this process.
         return not owners.isdisjoint(f"{host}:{pid}" for pid in ancestors())
 
-    def _others_join(self) -> bool:
-        """Return whether the lock is about to become available, because it is taken only by commands that are
-        acquiring it in shared mode.
+    def _is_busy_only_briefly(self) -> bool:
+        """Return whether the exclusive lock is busy only for a moment.
 
-        To get shared access, a command briefly takes the exclusive lock, acquires a second, shared lock, and then
-        releases the exclusive one. The result is False if any command is waiting for the shared lock.
+        A process that wants the shared lock holds the exclusive lock just until it gets the shared one. So the
+        exclusive lock will soon be free if two things are true. Only such processes hold or wait for it, and none of
+        them is stuck waiting for the shared lock.
         """
         assert self._share is not None
         return all(claim.payload == JOINING for claim in self._claims(self._lock.turnstile)) and all(

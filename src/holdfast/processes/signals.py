@@ -9,7 +9,9 @@ from collections.abc import Callable, Generator, Iterable
 
 
 def signals_named(*names: str) -> tuple[signal.Signals, ...]:
-    """Return the signals with these names, such as SIGTERM. Signals that this system does not have are left out."""
+    """Look up OS signals by name, as in ``signals_named("SIGTERM", "SIGHUP")``. Signals that this system
+    does not have are left out.
+    """
     return tuple(getattr(signal, name) for name in names if hasattr(signal, name))
 
 

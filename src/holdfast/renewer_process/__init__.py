@@ -1,7 +1,7 @@
-"""A second renewer in a process of its own. It renews leases while the program cannot run its own renewer.
+"""An optional helper process that renews a program's leases while the program is too stalled to renew them itself.
 
-``__main__`` is what that process does. ``process`` starts and stops it from the program, and ``shared_table`` is the
-memory through which the two communicate.
+``__main__`` is the helper's code. ``process`` runs in the program, and starts and stops the helper. ``shared_table`` is
+the shared memory through which the two communicate.
 """
 
 from __future__ import annotations
@@ -42,8 +42,8 @@ def helper_for(
         )
     if isinstance(hang_s, bool) or not isinstance(hang_s, int | float) or not 0 < hang_s < math.inf:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(
-            "hang_s must be above 0 seconds (how long a helper process keeps renewing leases while this one is "
-            f"stalled), not {hang_s!r}"
+            f"hang_s must be above 0 seconds, not {hang_s!r}: it is how long a helper process keeps renewing "
+            "leases while your program is stalled"
         )
     if renewer == "here":
         return None
@@ -61,8 +61,8 @@ def helper_for(
     url = target_or_default(target)
     if not isinstance(url, str):
         raise Misuse(
-            f"renewer='process' needs the engine's URL, so that the other process can connect to it: a "
-            f"{type(target).__name__} cannot be passed on"
+            f"renewer='process' needs the engine's URL, not a {type(target).__name__} object: it renews "
+            "leases in a helper process, which has to open its own connection"
         )
     if os.name != "posix" or not sys.executable or getattr(sys, "frozen", False):
         raise Unsupported("renewer='process' has to start a second Python interpreter, which is not possible here")

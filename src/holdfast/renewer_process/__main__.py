@@ -1,8 +1,8 @@
-"""The renewer process. It renews the leases of its program that the program itself has not renewed in time.
+"""The entry point of a helper process that renews leases when its parent process does not renew them in time.
 
-The program starts ``python -m holdfast.renewer_process`` with the shared table as descriptor 3, and a socket as
-standard input. The first line on the socket has the settings. Each later byte means that the table has changed. The
-socket is closed when the program ends.
+The parent starts it as ``python -m holdfast.renewer_process``. File descriptor 3 is shared memory with a table of the
+parent's leases. Standard input is a socket. The parent first sends one line of settings on it, and then a byte whenever
+the table changes. The socket closes when the parent ends.
 """
 
 from __future__ import annotations
@@ -45,9 +45,7 @@ class SharedLease(NamedTuple):
 
     @property
     def due(self) -> float:
-        """The time at which this helper process renews the lease, unless the program that holds the
-        lease has renewed it by then.
-        """
+        """The time at which to renew the lease on its holder's behalf, if the holder has not renewed it by then."""
         return self.lease.deadline - trusted_s(self.lease.claim.ttl_s) * (1 - RENEW_SHARE)
 
 
@@ -60,9 +58,10 @@ def in_thread(work: Callable[[], None]) -> None:
 
 
 class RenewalLoop:
-    """The main loop of the process that renews another program's leases.
+    """The main loop of a helper process that renews its parent's leases.
 
-    ``program`` is the process id of that program. ``start`` runs a function in a thread.
+    ``program`` is the parent's process id. Renewal requests are sent in the background: each is passed as a function to
+    the callback ``start``, which runs it in a thread.
     """
 
     def __init__(
@@ -95,8 +94,10 @@ class RenewalLoop:
             self.changed.wait(self.check(link))
 
     def check(self, link: BlockingLink) -> float:
-        """Start renewing those leases of the parent process that are due, over the engine connection ``link``. Return
-        the number of seconds until the next check.
+        """Start renewing each lease whose holder, the parent process, has not renewed it in time. Return the number of
+        seconds until the next check.
+
+        ``link`` is the connection to the lock server.
         """
         header = self.table.read_header()
         if header is None:
@@ -133,7 +134,9 @@ class RenewalLoop:
                 self.changed.set()
 
     def _renew(self, link: BlockingLink, call: RenewalCall[SharedLease]) -> bool:
-        """Renew all leases in ``call``. Return False if the server did not reply for one of them."""
+        """Renew the batch of leases ``call`` over the server connection ``link``. Return False if any of
+        the requests got no reply.
+        """
         sent, answered = clock.now(), True
         by_id = {one.lease.claim.id: one for one in call.claims}
         requests = list(self.engine.renew([(one.lease.turnstile, one.lease.claim) for one in call.claims]))
@@ -151,8 +154,10 @@ class RenewalLoop:
         return answered
 
     def listen(self) -> None:
-        """Wake the renewal loop whenever the parent process, whose leases it renews, reports a change on stdin. Exit
-        this process when the parent ends.
+        """Read stdin, and wake the renewal loop whenever a byte arrives. The parent process sends
+        one when its leases change.
+
+        Exit this process when stdin closes, which means that the parent has ended.
         """
         while os.read(0, 4096):
             self.changed.set()
@@ -176,8 +181,9 @@ def main() -> None:
         engine = engine_for(settings["url"], settings["namespace"])
         if engine.identity != settings["identity"]:
             raise RuntimeError(
-                f"the URL leads to {engine.identity} in the helper process that renews leases, but to "
-                f"{settings['identity']} in the main program"
+                "the helper process that renews leases reached the wrong backend: the client's URL leads to "
+                f"{engine.identity} there, but to {settings['identity']} in the main program; use a URL that "
+                "means the same in both processes"
             )
         loop = RenewalLoop(table, engine, settings["hang_s"], settings["program"])
         threading.Thread(target=loop.listen, daemon=True).start()

@@ -1,5 +1,7 @@
-"""The program's side of the renewer process: it starts and stops the process, and writes leases into the shared
-table."""
+"""Starts and stops the helper process that renews a program's leases while the program is stalled.
+
+This code runs in the main program. It tells the helper about the leases by writing them into a table in shared memory.
+"""
 
 from __future__ import annotations
 
@@ -100,10 +102,9 @@ class RenewerProcess:
     # The following methods start, supervise and stop the helper process that renews the leases.
 
     def beat(self) -> None:
-        """Send a heartbeat to the helper process that renews this program's leases, to show
-        that the program is not hung.
+        """Send a heartbeat to the helper process that renews leases, to show that the main process is not hung.
 
-        Restart the helper process if it has ended.
+        Restart the helper if it has exited.
         """
         with self._lock:
             if self._table is not None and not self._dismissed:
@@ -148,16 +149,17 @@ class RenewerProcess:
         self._child = _Child(table, {**self._settings, "program": os.getpid()})
 
     def dismiss(self) -> None:
-        """Tell the process that renews this client's leases to end."""
+        """Ask the helper process to exit. It will no longer renew this client's leases."""
         with self._lock:
             self._dismissed = True
             if self._child is not None:
                 self._child.close()
 
     def has_ended(self, *, kill: bool) -> bool:
-        """Return whether the helper process that renews this client's leases has exited.
+        """Return whether the helper process that renews leases has exited.
 
-        If it is still running, return False, and kill it if ``kill`` is true.
+        With ``kill=True``, also kill a helper that is still running. That call still returns False, so call again to
+        see whether the helper is gone.
         """
         with self._lock:
             if self._child is not None:
@@ -232,9 +234,7 @@ class _Child:
         return self._code
 
     def wake(self) -> None:
-        """Wake the helper process that renews this program's leases, so that it checks the shared
-        table for new leases at once.
-        """
+        """Wake the helper process that renews leases, so that it looks for new leases at once."""
         with contextlib.suppress(OSError):
             self._socket.send(b"\n", _NO_SIGNAL)
 

@@ -1,10 +1,10 @@
-"""A table of leases in shared memory, through which a program and its renewer process talk.
+"""A table of leases in shared memory. A program uses it to communicate with the helper process that renews its leases.
 
-Each side writes its own part of a row, and the other side reads it. Neither waits for the other. Every text in the
-table has a checksum, so a reader notices when a text is being written at the moment, and reads it again.
+Each process writes its own part of a row, and reads the other part. Neither waits for the other. Each part has a
+checksum, so a reader can detect a half-finished write and read again.
 
-So a renewer process that hangs does not block the program, and one that is started again finds all leases. A program
-that was stopped for a while sees at once which leases were renewed meanwhile.
+This has three benefits. A hung helper cannot block the program. A restarted helper finds all leases. A program that was
+paused sees at once which leases were renewed meanwhile.
 """
 
 from __future__ import annotations
@@ -72,7 +72,9 @@ class SharedTable:
 
     @classmethod
     def make(cls) -> SharedTable:
-        """Create an empty table of leases in memory that can be shared with the helper process that renews them."""
+        """Create an empty table of leases in shared memory. The helper process that renews leases can open
+        it by its file descriptor.
+        """
         if hasattr(os, "memfd_create"):
             fd = os.memfd_create("holdfast")
         else:
@@ -115,10 +117,9 @@ class SharedTable:
         self._write(_start_of(row), b"")
 
     def renewed_until(self, row: int, number: int) -> float:
-        """Return the deadline to which the helper process has renewed the lease ``number``, or
-        0 if it has not renewed it.
+        """Return a lease's new deadline if the renewal helper process has extended it, or else 0.
 
-        ``row`` is the lease's row in this shared-memory table.
+        ``number`` identifies the lease, and ``row`` is its row in this shared-memory table.
         """
         text = self._read(_start_of(row) + LEASE_BYTES, ROW_BYTES - LEASE_BYTES)
         renewed, deadline = _RENEWAL.unpack(text) if text else (0, 0.0)
@@ -133,8 +134,8 @@ class SharedTable:
     # The following methods are called by the helper process that renews the program's leases.
 
     def read_header(self) -> TableHeader | None:
-        """Return the header that the program has written to the shared-memory table of leases, or None if
-        it has not written one yet.
+        """Return the header of this shared-memory table, or None if the process that holds the
+        leases has not written it yet.
         """
         text = self._read(0, LEASE_BYTES)
         return TableHeader(*marshal.loads(text)) if text else None
@@ -153,7 +154,8 @@ class SharedTable:
         return TableLease(number, max(deadline, self.renewed_until(row, number)), hold_until, turnstile, claim)
 
     def write_renewal(self, row: int, number: int, deadline: float) -> None:
-        """Record in ``row`` of the shared table that the lease ``number`` was renewed until ``deadline``.
+        """Record in shared memory that a lease was renewed until ``deadline``. ``number`` identifies the lease, and
+        ``row`` is its row in this table.
 
         The helper process that renews leases calls this, and the main program reads the result.
         """

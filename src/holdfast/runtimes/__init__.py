@@ -1,1 +1,4 @@
-"""The runtimes in which protocols run: `threads`, `asyncio_tasks` and `trio_tasks`. See `holdfast.runtime`."""
+"""Adapters that let the same code for locks and elections run on threads, asyncio or trio.
+
+The modules `threads`, `asyncio_tasks` and `trio_tasks` each implement the interface defined in `holdfast.runtime`.
+"""

@@ -1,4 +1,4 @@
-"""The runtime for asyncio: protocols run as coroutines of one event loop."""
+"""Runs holdfast's code for locks and elections on one asyncio event loop, by implementing the `Runtime` interface."""
 
 from __future__ import annotations
 
@@ -80,11 +80,10 @@ class BlockCanceller:
             self._task.cancel("the lease was lost")
 
     def disarm(self, error: BaseException | None) -> bool:
-        """Make sure that a loss of the lease no longer cancels the task. This is called when the block that
-        the lease protects has ended.
+        """Stop watching for a loss of the lease. Call this when the block of code that the lease protects has ended.
 
-        ``error`` is the exception with which the block ended, or None. Return whether it is a cancellation that was
-        caused only by the loss of the lease.
+        ``error`` is the exception with which the block ended, or None. Return True if the block was cancelled, and the
+        lost lease was the only reason.
         """
         self._armed = False
         if not self._fired:

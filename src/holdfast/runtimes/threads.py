@@ -1,6 +1,7 @@
-"""The runtime for threads. Its methods block, and never suspend the coroutine that awaits them.
+"""Runs holdfast's code for locks and elections in ordinary threads, without an event loop.
 
-So a blocking call runs a whole protocol by sending None to it once: see `drive`.
+That code is written as coroutines, which await the methods of a `Runtime`. The methods here are declared ``async``, but
+simply block the thread and never suspend. So `drive` can run such a coroutine to its end with a single ``send(None)``.
 """
 
 from __future__ import annotations
@@ -34,8 +35,8 @@ def drive(protocol: Coroutine[Any, Any, T]) -> T:
         return stop.value  # type: ignore[no-any-return]
     protocol.close()
     raise RuntimeError(
-        f"internal error: the blocking API runs the coroutine {protocol!r} without an event loop, but it "
-        "awaited something that needs one; it may await only the blocking methods of ThreadRuntime"
+        f"internal error: the coroutine {protocol!r} awaited something that needs an event loop, but "
+        "holdfast's blocking API runs without one"
     )
 
 
@@ -61,16 +62,17 @@ class SignalReading(Protocol):
     """
 
     def begin(self, reader: object) -> bool:
-        """Let the waiting thread that ``reader`` represents take over receiving lock notifications from the background
-        thread. Return False if another waiting thread already does so.
+        """Make a waiting thread the one that receives this client's lock notifications. Otherwise a
+        background thread receives them.
+
+        ``reader`` identifies the waiting thread. Return False if another waiting thread already has this job.
         """
         ...
 
     def end(self, reader: object) -> None:
-        """Stop the thread identified by ``reader`` from receiving this client's notifications, so that
-        another thread can take over.
+        """Give up the job of receiving this client's lock notifications, so that another thread can take it over.
 
-        Do nothing if ``reader`` is not the current receiver.
+        ``reader`` identifies the thread that gives it up. Do nothing if that thread does not have the job.
         """
         ...
 
@@ -121,8 +123,8 @@ class ThreadMailbox:
     def read(self, reading: SignalReading, timeout_s: float | None) -> Signal | None:
         """Wait for the next lock notification for this thread, and return it. Return None after ``timeout_s`` seconds.
 
-        All threads get their notifications from one shared source, ``reading``, and one waiting thread at a time reads
-        it for all of them. This thread takes on that role if no other thread has it.
+        The argument ``reading`` is the source of notifications that all threads share. If no other waiting thread is
+        receiving from it, this thread does so for all of them.
         """
         try:
             try:
@@ -145,10 +147,10 @@ class ThreadMailbox:
 
 
 class _Background(threading.Thread):
-    """A thread in which holdfast runs a background task.
+    """One of holdfast's own background threads.
 
-    The class only marks such threads. A user's thread that waits may be given the job of reading notifications from the
-    server for all threads, but a background thread never is.
+    This subclass exists only to tell these threads from the user's. A user's thread that waits for a lock may be asked
+    to receive notifications for all threads, but a background thread never is.
     """
 
 

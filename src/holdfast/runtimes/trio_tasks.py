@@ -1,7 +1,9 @@
-"""The runtime for trio: protocols run as coroutines, and each request to the engine takes a thread.
+"""Runs holdfast's code for locks and elections on trio, by implementing the `Runtime` interface.
 
-The engines' asynchronous links need asyncio, so this runtime uses their blocking links. Waiting for a lock takes no
-thread. A task can be cancelled while it waits or sleeps; a request that was sent is finished first.
+The asynchronous connections to the backends need asyncio. So this module uses the blocking connections, and sends each
+request from a worker thread. Waiting for a lock needs no thread.
+
+A task can be cancelled while it waits or sleeps. If a request has been sent, it finishes first.
 """
 
 from __future__ import annotations
@@ -80,8 +82,8 @@ class BlockCanceller:
         try:
             caught = self._scope.__exit__(type(error) if error else None, error, error.__traceback__ if error else None)
         except BaseException:
-            # `error` is an exception group: trio's cancel scope absorbed its own cancellation and raised the remaining
-            # errors. Ignore these, since the caller already has them in `error`.
+            # Trio raises here if `error` is an exception group with more in it than this scope's cancellation. Nothing
+            # is lost by swallowing that, because the caller still has the whole group in `error`.
             return True
         return error is not None and bool(caught)
 

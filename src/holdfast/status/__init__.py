@@ -1,1 +1,3 @@
-"""The state of everything on an engine: who leads, who is a member, who holds and who waits for which lock."""
+"""Reports the current state of a backend: the leaders of elections, the members of groups, and who
+holds or waits for each lock.
+"""

@@ -13,8 +13,8 @@ from .overview import look_at_turnstiles
 
 
 class FoundClaim(NamedTuple):
-    """A claim (a client's entry in a lock's queue) that was found for eviction, together
-    with the queue that it is in.
+    """A lock request that is to be removed by force. ``claim`` is the request, and ``turnstile`` is the lock
+    that it holds or waits for.
     """
 
     turnstile: Turnstile

@@ -1,6 +1,6 @@
-"""Follow the status of an engine, and report what changes.
+"""Polls a backend for the status of its locks, elections and groups, and reports what changes.
 
-Changes that were undone between two looks are not seen. During an outage of the engine the follower keeps trying.
+A change that is undone between two polls goes unnoticed. Polling continues while the backend is down.
 """
 
 from __future__ import annotations
@@ -41,13 +41,18 @@ seconds for each request."""
 
 
 class StatusEvent(NamedTuple):
-    """A change that was observed in an engine (the backend that stores locks, elections and groups).
+    """A change that was observed on the backend that stores locks, elections and groups.
 
-    ``kind`` says what happened. A member has "joined" or "left", or has become "suspect" or "alive" again. The
-    "leader" has changed, partitions have "moved", or there was a "failover". The engine has stopped answering ("out"),
-    or answers again ("back").
+    ``kind`` says what happened:
 
-    ``address`` names what has changed, such as ``election:nightly``, and is empty for the engine itself.
+    - "joined", "left": a member has joined or left.
+    - "suspect", "alive": a member is late in renewing its lease, or has caught up.
+    - "leader": an election has a different leader, or none.
+    - "moved": partitions have changed their owner.
+    - "failover": the stored history of failovers has a new or updated entry, which says how long the failover took.
+    - "out", "back": the backend has stopped answering, or answers again.
+
+    ``address`` names what has changed, such as ``election:nightly``. It is empty for "out" and "back".
     ``at`` is in seconds since 1970.
     """
 
@@ -58,11 +63,12 @@ class StatusEvent(NamedTuple):
 
 
 class StatusFollower:
-    """A poller that reads the status of an engine's locks, elections and partitions
-    repeatedly, and reports what changes.
+    """Polls a backend for the status of its locks, elections and groups, and reports what changes.
 
-    `look` returns the changes since its last call, and ``view`` is the whole status that was read last. The argument
-    ``see`` is the function that reads the status. The default one reads everything whose name starts with ``prefix``.
+    Call `look` to poll once and get the changes. The attribute ``view`` holds the latest full status.
+
+    By default, each poll reads everything whose name starts with ``prefix``. To read the status in another way, pass
+    your own function as ``see``.
     """
 
     def __init__(
@@ -71,7 +77,7 @@ class StatusFollower:
         self.mailbox = session.runtime.mailbox()
         self.view: Overview | None = None
         self.trouble = ""
-        self.out_since: float | None = None  # since when the engine has not answered, in seconds since 1970
+        self.out_since: float | None = None  # when the backend stopped answering, in seconds since 1970
         self._session = session
         self._see = see or partial(gather, session, prefix, most=MOST_LOCKS)
         self._every_s = every_s
@@ -81,10 +87,11 @@ class StatusFollower:
         self._took_s = 0.0
 
     async def look(self) -> list[StatusEvent]:
-        """Read the status of the engine, and return what has changed since the last call.
+        """Read the status of the backend's locks, elections and groups, and return what has
+        changed since the last call.
 
-        An outage of the engine is returned as a change, and not raised as `Unavailable`. Raises `Misuse` or
-        `Unsupported`.
+        If the backend is down, that is returned as an event and not raised. Of holdfast's errors, only `Misuse` and
+        `Unsupported` reach the caller.
         """
         runtime = self._session.runtime
         self._looked_at = runtime.now()
@@ -101,8 +108,8 @@ class StatusFollower:
         return [*self._back(), *changes(before, view)]
 
     async def wait(self) -> None:
-        """Wait until the engine's status should be read again: when the engine reports a change, or
-        after the polling interval.
+        """Wait until it is time to poll the backend again: either it has announced a change, or
+        the polling interval is over.
         """
         runtime = self._session.runtime
         rest_s = max(LEAST_S, self._took_s / BUSY_SHARE)
@@ -200,9 +207,10 @@ def _members(view: Overview) -> Iterator[tuple[str, dict[str, MemberStatus]]]:
 
 
 def _moves(was: Overview, now: Overview) -> Iterator[tuple[str, str, str]]:
-    """Yield "moved" events for the partitions whose owner differs between the status snapshots ``was`` and ``now``.
+    """Compare the old status ``was`` with the new status ``now``, and yield "moved" events for partitions
+    that went to another process.
 
-    Partitions that moved from the same old owner to the same new owner are reported in one event.
+    Partitions with the same old owner and the same new owner share one event.
     """
     for name, (old, new) in _paired(was.partitions, now.partitions).items():
         former = {place.partition: place.owner for place in old.places} if old else {}

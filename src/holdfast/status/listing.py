@@ -28,8 +28,8 @@ NONE = LockTotals()
 
 @dataclass(frozen=True, slots=True)
 class FoundTurnstiles:
-    """The locks, elections, groups and sets of partitions that `find` has found on a server. All of them are
-    implemented as named queues, called turnstiles.
+    """The result of `find`: the locks, elections, groups of processes and sets of work partitions
+    that are in use on a backend.
     """
 
     fleet: Sequence[Turnstile]
@@ -45,9 +45,11 @@ async def find(
 ) -> FoundTurnstiles:
     """List the locks, elections, groups and partitions that are in use.
 
-    Only those whose address (kind:name) or name starts with ``prefix`` are listed. A set of partitions is listed with
-    all its partitions. ``most`` limits the number of locks. Raises `Unavailable` if a request takes longer than
-    ``patience_s`` seconds, by default the client's own limit.
+    ``prefix`` filters them by name, with or without the kind: both "night" and "election:night" match
+    ``election:nightly``. If a set of partitions matches, the lock of each of its partitions is listed too. ``most``
+    limits the number of other locks.
+
+    Raises `Unavailable` if a request takes longer than ``patience_s`` seconds, by default the client's own limit.
     """
     seen: set[str] = set()
     fleet: list[Turnstile] = []
@@ -67,7 +69,7 @@ async def find(
         if not page.next:
             break
         start = page.next
-    fleet += _partitions_besides(fleet, prefix)
+    fleet += _missed_partition_locks(fleet, prefix)
     fleet.sort(key=lambda one: one.address)
     return FoundTurnstiles(fleet, sorted(locks, key=_busiest_first), _added(totals, locks, -1))
 
@@ -87,11 +89,11 @@ def _added(totals: LockTotals, locks: Iterable[Listed], sign: int) -> LockTotals
     return totals
 
 
-def _partitions_besides(fleet: Sequence[Turnstile], prefix: str) -> Iterator[Turnstile]:
-    """Yield the per-partition locks that a search for names starting with ``prefix`` has missed.
+def _missed_partition_locks(fleet: Sequence[Turnstile], prefix: str) -> Iterator[Turnstile]:
+    """Yield the locks of single partitions that a search for ``prefix`` has missed. ``fleet`` is what the search found.
 
-    ``fleet`` holds the elections, groups and partition sets that the search found. The prefix may match a partition set
-    but not the locks of its partitions, and those locks are yielded.
+    For example, the prefix "partitions:jobs" finds that set of partitions. It misses their locks, because these are
+    named ``partition:jobs/0``, ``partition:jobs/1`` and so on.
     """
     for one in fleet:
         if one.kind == "partitions" and not is_named(partition_turnstile(one.name, 0).address, prefix):

@@ -1,4 +1,4 @@
-"""The members of groups and elections, and their health, judged by the time that their leases have left."""
+"""Reports whether each member of a group or election is healthy, based on how soon its lease will expire."""
 
 from __future__ import annotations
 
@@ -13,24 +13,27 @@ ALIVE, SUSPECT = "alive", "suspect"
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """A member of a group or election, and whether a renewal of its lease is overdue (`SUSPECT`)."""
+    """The status of one process in a group or leader election.
+
+    ``claim`` describes the lease that keeps the process a member. ``health`` is `ALIVE`, or `SUSPECT` if the process is
+    late in renewing that lease.
+    """
 
     claim: ClaimView
     health: str = ALIVE
 
 
 class LeaseLengths:
-    """An estimator of the TTLs of other clients' leases, needed because servers report only a lease's remaining time.
+    """Estimates the TTLs of other clients' leases. Servers report only how much time a lease has left.
 
-    A lease's TTL is estimated as the longest remaining time ever seen for it. That may be too low until the
-    lease has been seen to be renewed. Until then, the estimate is at least the longest remaining time of
-    any member of the same group.
+    The estimate is the longest remaining time ever seen for the lease. That can be too low until a renewal has been
+    observed. So until then, the remaining times of the other leases in the same group or election count as well.
     """
 
     def __init__(self, shows_renewals: bool = True) -> None:
-        # This is True if the backend reports a lease's remaining time in a way that reveals when it was renewed.
+        # Whether the remaining time that the backend reports for a lease jumps up at each renewal.
         self._shows_renewals = shows_renewals
-        # Maps the id of each observed lease to the longest and the most recent remaining time that were seen for it.
+        # Maps each lease's id to two remaining times: the longest seen so far, and the latest.
         self._seen: dict[str, tuple[float, float]] = {}
         self._renewed: set[str] = set()
 

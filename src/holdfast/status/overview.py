@@ -1,7 +1,8 @@
-"""An overview of an engine: leaders, members, owners of partitions, and who waits for which lock.
+"""Builds a status report for a whole backend: leaders, group members, owners of partitions,
+and who waits for which lock.
 
-It is gathered in several steps, so it shows no single moment: good for people, but not for decisions in programs. If
-there are very many locks, only some are looked at.
+The report is read in several requests, so it is not a consistent snapshot. It is meant for people, and programs should
+not base decisions on it. The number of locks can be limited to those with the most waiters.
 """
 
 from __future__ import annotations
@@ -34,8 +35,9 @@ RECORDED = ("election", "partitions")
 class ElectionStatus:
     """An election: its leader, and the candidates in the order in which they will lead.
 
-    ``since_s`` is how long the leader has led, None if that is unknown. ``payload`` and ``state`` are what the leader
-    wrote to its record; `holdfast lead` writes the state of its command.
+    ``since_s`` is how many seconds the leader has led, or None if that is unknown. ``payload`` is application data that
+    the leader has published. ``state`` is a text about what the leader is doing; for example, `holdfast lead` reports
+    the state of its command there.
     """
 
     name: str
@@ -56,7 +58,7 @@ class GroupStatus:
 
 @dataclass(frozen=True, slots=True)
 class Failover:
-    """A recorded change of a leader, or of the owners of partitions."""
+    """One entry in the backend's history of failovers: an election got a new leader, or partitions got new owners."""
 
     kind: str
     name: str
@@ -108,15 +110,18 @@ async def gather(
     patience_s: float | None = None,
     most: int | None = None,
 ) -> Overview:
-    """Return the status of all locks, elections, groups and sets of partitions whose name or address
-    (``kind:name``) starts with ``prefix``.
+    """Return the status of the locks, elections, groups and sets of partitions on a backend.
 
-    An election or a set of partitions whose address equals ``prefix`` is included even if it has no members. If
-    ``most`` is given, only that many locks are included: those with the most waiters. ``lengths`` estimates how long
-    leases last; pass the same object to repeated calls to improve its estimates.
+    ``prefix`` filters them by name, with or without the kind: both "night" and "election:night"
+    match ``election:nightly``. Give the full ``kind:name`` to include an election or set of
+    partitions even if it has no members.
 
-    Raises `Unavailable` if a request is not answered within ``patience_s`` seconds, which defaults
-    to the client's own limit.
+    ``most`` limits the number of locks. Those with the most waiters are kept.
+
+    ``lengths`` is an object that estimates the TTLs of leases. Pass the same one to repeated
+    calls to improve its estimates.
+
+    Raises `Unavailable` if a request takes longer than ``patience_s`` seconds, by default the client's own limit.
     """
     return await look_at(session, await find(session, prefix, most, patience_s), prefix, lengths, patience_s)
 
@@ -128,10 +133,11 @@ async def look_at(
     lengths: LeaseLengths | None = None,
     patience_s: float | None = None,
 ) -> Overview:
-    """Fetch and return the status of the locks, elections, groups and partitions that are listed in ``found``.
+    """Fetch and return the status of the locks, elections, groups and partitions in ``found``, the result
+    of a search for ``prefix``.
 
-    ``prefix`` is the name prefix that was searched for to produce ``found``. ``lengths`` carries the estimated TTLs of
-    leases over from one call to the next. ``patience_s`` is the timeout for each request. See `gather` for details.
+    ``lengths`` is an object that estimates the TTLs of leases; reuse it between calls for better estimates.
+    ``patience_s`` is the timeout for each request.
     """
     turnstiles = sorted([*found.fleet, *(one.turnstile for one in found.locks)], key=lambda one: one.address)
     snapshots = await look_at_turnstiles(session, turnstiles, patience_s)
@@ -155,17 +161,21 @@ def _set_of(partition: str) -> str:
 async def look_at_turnstiles(
     session: Session, turnstiles: Sequence[Turnstile], patience_s: float | None = None
 ) -> list[Snapshot]:
-    """Read who currently holds or waits for each of ``turnstiles`` (the queues behind locks, elections and groups), and
-    return the snapshots. Empty queues are left out.
+    """Return a snapshot of the holders and waiters of each lock, election or group in ``turnstiles``. Those
+    with neither are left out.
+
+    ``patience_s`` is the timeout for each request.
     """
     replies = await _call_in_batches(session, [session.engine.look(turnstile) for turnstile in turnstiles], patience_s)
     return [snapshot for snapshot in replies if snapshot.claims]
 
 
 async def read_records(session: Session, addresses: Sequence[str], patience_s: float | None = None) -> dict[str, bytes]:
-    """Read the stored records at ``addresses``: the leader of each election, and the owners of each set of partitions.
+    """Read the values that the backend stores for ``addresses``, and return them by address. Addresses
+    without a value are left out.
 
-    The result is keyed by address, such as ``election:nightly``. Addresses without a record are left out.
+    For example, the value for ``election:nightly`` describes that election's leader. The value for ``partitions:jobs``
+    says which process should own each partition of "jobs". ``patience_s`` is the timeout for each request.
     """
     if not session.engine.capabilities.cells:
         return {}
@@ -186,11 +196,11 @@ def summarize(
     cells: Mapping[str, bytes],
     lengths: LeaseLengths,
 ) -> Overview:
-    """Build a status `Overview` of all locks, elections, groups and partitions from data that
-    was read at the time ``at``.
+    """Build a status report from the raw data that was read from a backend at the time ``at``.
 
-    ``snapshots`` lists their holders and waiters. ``cells`` maps names such as ``election:nightly`` to the data stored
-    for that election or set of partitions. ``lengths`` estimates the TTL of each lease.
+    ``snapshots`` lists the holders and waiters of each lock, election and group. ``cells`` holds the backend's stored
+    values by name, such as the details of the leader under ``election:nightly``. ``lengths`` is an object that
+    estimates the TTLs of leases.
     """
     records = {
         address.partition(":")[2]: LeadershipRecord.load(value)

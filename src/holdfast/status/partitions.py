@@ -1,6 +1,7 @@
-"""The status of partitions: which member owns each of them, and which one should.
+"""Reports the status of work that is split into partitions: which process owns each partition, and which one should.
 
-The assignment in the record says who should own a partition, the partition's own turnstile says who does.
+The actual owner is the process that holds the partition's lock. The intended owner comes from an assignment
+that is stored on the backend.
 """
 
 from __future__ import annotations
@@ -20,11 +21,13 @@ from .members import MemberStatus
 
 @dataclass(frozen=True, slots=True)
 class PartitionStatus:
-    """The status of one partition of shared work: the process that owns it (``owner``), and the
-    one that should (``wanted``).
+    """The status of one partition: a piece of work that one process in a group owns at a time.
 
-    Either name is empty if there is no such process. ``handing_over`` is true while the partition moves to another
-    owner. ``load`` is how busy the partition is, or None if no owner has reported that.
+    ``owner`` names the process that owns it, and ``wanted`` the one that should. Either is empty if there is no such
+    process. ``handing_over`` is true while the partition moves to another owner.
+
+    ``load`` is how busy an owner has reported the partition to be, in a unit that the application chooses. It is
+    None if there was no report.
     """
 
     partition: int
@@ -37,12 +40,13 @@ class PartitionStatus:
 
 @dataclass(frozen=True, slots=True)
 class MemberPartitions:
-    """The status of one process in a group that shares partitions: how many it owns (``owned``), and how many
-    it should own (``wanted``).
+    """The status of one process in a group that divides partitions of work among its members.
 
-    A process that has left the group, or is ``leaving``, is still reported until others have taken over its
-    partitions. Its ``member`` field is then None. ``load`` is the total reported load of its partitions, or
-    None if no load was reported.
+    ``owned`` is how many partitions the process owns, and ``wanted`` how many it should own. ``load`` adds up how busy
+    its partitions were reported to be, and is None without any report.
+
+    A process stays listed until others have taken over its partitions. ``leaving`` is true while it is on its way out
+    of the group. ``member`` is None both then and after it has left.
     """
 
     name: str
@@ -87,11 +91,10 @@ def summarize(
     ``held`` maps each partition that has an owner or a waiting process to a snapshot of its lock's queue.
     """
     if count not in (0, len(assignment.places)):
-        assignment = Assignment.new(count)  # ignore a stored assignment made for a different number of partitions
+        assignment = Assignment.new(count)  # the stored owners are for a different number of partitions
     count = count or len(assignment.places)
     here: dict[str, MemberStatus] = {}
-    # This holds the processes that are leaving the group. It maps the name of each to the label (`owner`) under
-    # which status reports show it.
+    # For each process that is leaving the group, this maps its member name to the name to show in reports.
     leaving: dict[str, str] = {}
     for member in members:
         worker = _member_name(member.claim)
@@ -140,8 +143,8 @@ def _member_name(claim: ClaimView) -> str:
     entry in its group's list of members.
     """
     with contextlib.suppress(HoldfastError):
-        # Fall back to the entry's id if another release of holdfast wrote the payload in a format
-        # that this one cannot read.
+        # The payload may come from another version of holdfast, in a format that this version cannot read. Use
+        # `claim.id` as the name then.
         return MemberInfo.load(claim.payload).name or claim.id
     return claim.id
 

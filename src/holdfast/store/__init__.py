@@ -1,15 +1,16 @@
-"""A key-value store on many independent servers, which keeps each value on several of them.
+"""A replicated key-value store, which keeps each value on several independent servers, called nodes.
 
-The store stays available when some of its nodes fail, and moves data when nodes are added or removed.
-docs/project/architecture.md follows one write through the folders. Each folder imports only from those below it:
+The store stays available when some nodes fail, and moves data when nodes are added or removed.
+docs/project/architecture.md follows one write through the subpackages. Each subpackage imports only
+from those later in this list:
 
 - `client`: the API for threads and for asyncio, and `client.admin`, which creates stores and changes their nodes.
-- `maintenance`: what runs in the background. It fills and repairs nodes, delivers hints, and moves data when the nodes
-  change.
+- `maintenance`: background work. It copies data to empty nodes, repairs replicas, delivers writes that a node missed,
+  and moves data when the nodes change.
 - `protocol`: reads and writes that a quorum of nodes confirms.
 - `transport`: the connections to the nodes, and what a client knows about their health.
 - `node`: how a node carries out requests, as Redis scripts and in Python.
-- `data`: the map of the store, the records, the requests to nodes, and the cache of values that were read.
+- `data`: the types for the list of nodes, for stored values and for requests, and a cache of values that were read.
 
-`admin`, `map` and `operations` keep earlier import paths working.
+The modules `admin`, `map` and `operations` exist only so that old imports still work.
 """

@@ -30,10 +30,12 @@ class Cell:
         self._client, self._name = client, name
 
     def open(self, lease: Lease) -> OpenCell:
-        """Open the cell (a value that only a lock's holder may write) under an exclusive ``lease``, and read its value.
+        """Get write access to this stored value (cell), and read it. ``lease`` must be the lease of an exclusive lock.
 
-        From then on, the cell refuses every write under an older lease. Raises `StaleToken` if the cell was already
-        opened under a newer lease, `LeaseLost` if ``lease`` was lost, and `Misuse` if the cell belongs to another lock.
+        From now on, the cell refuses writes from all earlier holders of the lock.
+
+        Raises `StaleToken` if a later holder has already opened the cell, and `LeaseLost` if ``lease`` was lost. Raises
+        `Misuse` if the cell belongs to another lock.
         """
         session = self._client.session
         return OpenCell(session, drive(cells.open_cell(session, self._name, leases.claim_state_of(session, lease))))
@@ -41,14 +43,14 @@ class Cell:
     def read(
         self, keys: Sequence[str] | None = None, *, with_value: bool = True, timeout_s: float | None = None
     ) -> CellSnapshot:
-        """Read the cell's value, its version and its entries (key-value pairs stored beside the value).
+        """Read this stored value, its version, and the key-value entries that are stored beside it.
 
         Reading needs no lease, and does not disturb writers. ``keys`` selects the entries to read; the
         default is all. ``with_value=False`` leaves out the value, which is much faster if the value is large
         and you only need a few entries.
 
-        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds, which defaults to the
-        client's ``patience_s`` option.
+        Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
+        request timeout, ``patience_s``.
         """
         session = self._client.session
         return drive(cells.read(session, self._name, keys, with_value, deadline(session.runtime, timeout_s)))
@@ -64,9 +66,9 @@ class Cell:
 
 
 class OpenCell(StaysInProcess):
-    """A cell (a stored value) that `Cell.open` has opened for writing under a lease.
+    """A handle through which the holder of a lock writes a stored value (a cell). `Cell.open` returns it.
 
-    All its methods raise `StaleToken` once the cell was opened under a newer lease.
+    As soon as a later holder of the lock calls `Cell.open`, all methods of this handle raise `StaleToken`.
     """
 
     __slots__ = ("_lock", "_opening", "_session")
@@ -90,27 +92,31 @@ class OpenCell(StaysInProcess):
 
     @property
     def token(self) -> int:
-        """The fencing token of the lease with which this stored value was opened. Every write
-        through this object carries it.
+        """The fencing token that is sent with every write through this object. It comes from the lease that
+        was passed to `Cell.open`.
         """
         return self._opening.fence.token
 
     def put(self, value: bytes | None = None, changes: Sequence[Change] = ()) -> tuple[bool, ...]:
-        """Write the value, if one is given, and change entries, all in one atomic step.
+        """Write ``value``, if given, and apply ``changes`` to the key-value entries stored beside it. All
+        of this is one atomic step.
 
-        Returns for each change whether it was made. It is False if an entry to delete does not exist, or if a `Change`
-        has ``create=True`` and its entry exists already.
+        Returns one bool for each change, which says whether it was made. Deleting a missing entry gives False. So does
+        a `Change` with ``create=True`` whose entry already exists.
 
-        Raises `StaleToken` if the cell was opened under a newer lease, `Unavailable` if nothing was written, and
-        `OutcomeUnknown` if no reply came within the client's ``patience_s``. In the last case the write may have been
-        made or may still be made, but never after a later `put` of this object.
+        Raises `StaleToken` if a later holder of the lock has called `Cell.open`. Raises
+        `Unavailable` if nothing was written.
+
+        Raises `OutcomeUnknown` if no reply came within the client's request timeout, ``patience_s``. The write may then
+        have been made, or may still be made. But it never takes effect after a later `put` on this object.
         """
         self._session.refuse_fork()
         with self._lock:
             return drive(cells.put(self._session, self._opening, value, changes))
 
     def set(self, key: str, value: bytes, create: bool = False) -> bool:
-        """Store ``value`` under ``key`` in this cell's key-value entries, and return True.
+        """Store ``value`` in the entry ``key``, and return True. Entries are key-value pairs that are stored
+        beside this object's main value.
 
         With ``create=True``, an existing entry is left unchanged and False is returned.
         Raises the same errors as `put`.
@@ -122,14 +128,17 @@ class OpenCell(StaysInProcess):
         return self.put(changes=[Change(key, None)])[0]
 
     def __getitem__(self, key: str) -> bytes:
-        """Return the entry with this key. Raises KeyError if there is none."""
+        """Return the bytes that are stored under ``key``. Raises KeyError if there are none.
+
+        Usage: ``data = await cell[key]``.
+        """
         return self.entries([key])[key]
 
     def entries(self, keys: Sequence[str] | None = None) -> Mapping[str, bytes]:
-        """Return the entries that this cell stores under ``keys``, as a mapping from key to value.
-        Missing keys are left out.
+        """Read the key-value pairs (entries) that are stored beside this object's main value,
+        and return them as a mapping.
 
-        If ``keys`` is None, return all entries.
+        ``keys`` selects the entries to read; the default is all. Keys that do not exist are left out.
         """
         self._session.refuse_fork()
         with self._lock:

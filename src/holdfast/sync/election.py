@@ -42,11 +42,14 @@ class Election:
         """Wait until this candidate is elected, and return its leadership.
 
         Wait for at most ``timeout_s`` seconds; by default there is no timeout. ``payload``, at most 4096 bytes, is
-        shown to all who ask for the leader. The leadership lasts until `Leadership.resign`, until it is lost, or until
-        the client is closed, even if the returned object is thrown away. Several threads may campaign at the same time.
+        shown to all who ask for the leader. Several threads may campaign at the same time.
 
-        Raises `AcquireTimeout`, `Unavailable`, and `LeaseLost` if the leadership ended before this call could return.
-        The caller is no candidate then.
+        The leadership lasts until you call `Leadership.resign`, until it is lost, or until the client is closed.
+        Discarding the returned object does not end it.
+
+        Raises `AcquireTimeout` if the timeout expires, and `Unavailable` if the backend cannot be reached.
+        Raises `LeaseLost` if the leadership ended before this call could return. After any of these errors, the
+        caller is no longer a candidate.
         """
         session = self._client.session
         give_up_at = deadline(session.runtime, timeout_s)
@@ -57,20 +60,23 @@ class Election:
                 return leases.hand_out(leadership)
 
     def leader(self, timeout_s: float | None = None) -> Leader | None:
-        """Return the present leader, or None if there is none.
+        """Return the current leader of this election, or None if there is none.
 
-        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds, by default the client's
-        ``patience_s``.
+        Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
+        request timeout, ``patience_s``.
         """
         return drive(elections.leader(self._client.session, self._rules, timeout_s))
 
     def observe(self, timeout_s: float | None = None) -> Iterator[Leader | None]:
-        """Yield the current leader, or None if there is none, and then the new one after each change.
+        """Yield the current leader of this election, and yield again whenever the leader or its published data changes.
+        None means that nobody leads.
 
-        The iterator ends when nothing has changed for ``timeout_s`` seconds; by default it never ends. It always yields
-        the latest state, but may skip states in between. Changes that the leader makes with `Leadership.update` are
-        yielded within 5 seconds. While the engine is unreachable, the iterator waits; it raises `Unavailable` if the
-        timeout expires meanwhile.
+        The latest state is always yielded, but states in between may be skipped. Data that the leader publishes with
+        `Leadership.update` shows up within 5 seconds.
+
+        The iterator ends when nothing has changed for ``timeout_s`` seconds; by default it never ends. It keeps
+        waiting during an outage of the backend. If the timeout expires during an outage, it raises `Unavailable`
+        instead of ending normally.
         """
         session = self._client.session
         return follow(session, elections.watch(session, self._rules), timeout_s)
@@ -78,28 +84,32 @@ class Election:
     def hand_over(self, to: str | None = None, *, stay_out_s: float = 0.0, timeout_s: float | None = None) -> Leader:
         """Ask the current leader to stop its work and resign. Return the next leader as soon as it has taken over.
 
-        Two leaders never work at the same time, because the next one is elected only after the current one has
-        resigned. The leader is left alone until another candidate is waiting.
+        The leader is asked only once there is a candidate to succeed it. That candidate is elected after the leader has
+        resigned, so the two never work at the same time. `holdfast lead` responds to such requests; your own programs
+        can do so with `Leadership.on_hand_over`.
 
-        ``to`` names the next leader, by its host or as ``host:pid``. The former leader is asked not to campaign for
-        ``stay_out_s`` seconds. `holdfast lead` responds to such requests; your own programs can do so with
-        `Leadership.on_hand_over`.
+        ``to`` names the next leader, by its host or as ``host:pid``. The former leader is asked not to campaign
+        for ``stay_out_s`` seconds.
 
-        Raises `AcquireTimeout` if no other candidate (or not the one named by ``to``) leads after ``timeout_s``
-        seconds. If the leader has begun to stop its work by then, it still resigns, and the candidate that has
-        waited longest succeeds it.
+        Raises `AcquireTimeout` if the requested change of leader has not happened within ``timeout_s``
+        seconds. A leader that has begun to stop its work by then still resigns. The candidate that has
+        waited longest then succeeds it.
         """
         return drive(hand_over.hand_over(self._client.session, self._rules, to, stay_out_s, timeout_s))
 
     def candidates(self, timeout_s: float | None = None) -> list[Candidate]:
-        """Return the candidates that wait to lead, the next leader first. For ``timeout_s`` see `leader`."""
+        """Return the candidates that are waiting in this election, in the order in which they would become the leader.
+
+        Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
+        request timeout, ``patience_s``.
+        """
         return drive(elections.candidates(self._client.session, self._rules, timeout_s))
 
     def history(self, timeout_s: float | None = None) -> list[FailoverChange]:
         """Return the most recent changes of this election's leader, oldest first, each with its reason and time.
 
-        Raises `Unavailable` if the engine does not answer within ``timeout_s`` seconds, by default
-        the client's ``patience_s``.
+        Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
+        request timeout, ``patience_s``.
         """
         return drive(elections.history(self._client.session, self._rules, timeout_s))
 
@@ -117,37 +127,40 @@ class Leadership(LeadershipBase, Lease):
         super().__init__(session, claim_state)
 
     def update(self, payload: bytes | None = None) -> None:
-        """Publish the steps and the state that this leader has recorded by calling `note`, so that observers of
-        the election can see them.
+        """Publish this leader's progress to the processes that observe the election.
 
-        If ``payload`` is given, it replaces the data that the leader publishes about itself. Raises `LeaseLost` or
-        `StaleToken` if this leadership is over.
+        The leader first records its progress locally with `note`, for example
+        ``note("loaded the cache", state="running")``. This method then sends those texts to the backend.
+
+        If ``payload`` is given, it replaces the bytes that the leader passed to `Election.campaign`. Raises `LeaseLost`
+        or `StaleToken` if this leadership is over.
         """
         self._session.refuse_fork()
         with self._lock:
             drive(self._term.update(self._session, self._claim_state, payload))
 
     def resign(self) -> None:
-        """End the leadership, so that the next candidate leads at once.
+        """Stop being the leader, so that the next candidate takes over at once.
 
-        A second call does nothing. Raises `LeaseLost` if the leadership was lost before.
+        A second call does nothing. Raises `LeaseLost` if the leadership had already been lost.
         """
         drive(self._term.resign(self._session, self._claim_state))
 
     @property
     def can_hand_over(self) -> bool:
-        """Whether the engine lets other processes ask this leader to resign. If not,
-        `on_hand_over` raises `Unsupported`.
+        """Whether the backend supports asking a leader to resign from another process. If it does not, registering a
+        callback for such requests with `on_hand_over` raises `Unsupported`.
         """
         return self._session.engine.capabilities.groups
 
     def on_hand_over(self, callback: Callable[[HandOverRequest], Any]) -> None:
-        """Call ``callback(request)`` once if somebody asks this leader to hand over (see `Election.hand_over`).
+        """Register a function to be called when somebody asks this leader to resign, through `Election.hand_over`.
 
-        Stop your work then, and `resign`. Until you resign, this leadership goes on.
+        ``callback(request)`` is called at most once. You should then stop your work and call `resign`. You
+        remain the leader until you do.
         """
         hand_over.call_on_request(self._session, self._claim_state, callback)
 
     def release(self) -> None:
-        """End the leadership, like `resign`."""
+        """Stop being the leader. This is an alias of `resign`."""
         self.resign()

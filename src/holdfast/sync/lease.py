@@ -28,10 +28,13 @@ class Lease(LeaseBase):
         drive(self._session.release(self._claim_state))
 
     def detach(self) -> str:
-        """Hand the lease over to another process: stop renewing it, and return it as text.
+        """Stop renewing this lease, and return a string with which another process can take it over.
 
-        Pass the text to `Client.attach` before the lease expires. Raises `LeaseLost` if the lease was lost before,
-        `Misuse` for a sticky lease, and `Unsupported` where leases end with the connection or session of their client.
+        That process must pass the string to `Client.attach` before the lease expires.
+
+        Raises `LeaseLost` if the lease was already lost. Raises `Misuse` if the lock was created with ``sticky=True``,
+        because the client keeps such a lease for reuse. Raises `Unsupported` if the backend ties leases to their
+        client's connection or session.
         """
         return drive(leases.detach(self._session, self._claim_state))
 
@@ -57,18 +60,21 @@ class Lease(LeaseBase):
 
 
 class StickyLease(StickyBase, Lease):
-    """The lease of a lock with ``sticky=True``.
+    """A lease on a lock that was created with ``sticky=True``.
 
-    Releasing it keeps the lock in this process, where it can be acquired again without a round trip to the engine.
+    When a thread releases the lease, its process goes on holding the lock on the server until another client wants it.
+    Meanwhile, the process can acquire the lock again without contacting the server.
     """
 
     __slots__ = ()
 
     def release(self) -> None:
-        """Let other threads of this process acquire the lock. The process keeps the lock on the server, unless other
-        clients are waiting for it.
+        """End this use of a ``sticky=True`` lock, so that another thread of this process can acquire it.
 
-        A second call does nothing. Raises `LeaseLost` if the lease was lost before.
+        The lock is released on the server only if other clients are waiting for it. Otherwise this process keeps it,
+        which makes the next acquisition faster.
+
+        A second call does nothing. Raises `LeaseLost` if the lease had already been lost.
         """
         claim_state = self._end_use()
         if claim_state is not None:

@@ -1,4 +1,6 @@
-"""When a blocking client opens its session, and what happens to it after a fork and at the end of the process."""
+"""The life cycle of a blocking (non-async) client: connecting on first use, handling a fork,
+and closing at process exit.
+"""
 
 from __future__ import annotations
 

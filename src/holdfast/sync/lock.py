@@ -25,11 +25,13 @@ R = TypeVar("R")
 
 
 class Lock:
-    """A lock or semaphore, created by `Client.lock`, `Client.semaphore` or an `RWLock`.
+    """A distributed lock or semaphore. You get one from `Client.lock`, from `Client.semaphore`, or as the read or
+    write side of an `RWLock`.
 
-    There are three ways to use it: in a ``with`` statement, which gives you the `Lease`; by calling
-    `acquire` and `release`; or as a function decorator. The object only describes the lock, so all threads may share
-    it: each thread has its own leases.
+    There are three ways to use it: in a ``with`` statement, which gives you the `Lease`; by calling `acquire`
+    and `release`; or as a function decorator.
+
+    All threads may share one `Lock` object. Each thread that acquires it gets its own lease.
     """
 
     __slots__ = ("_client", "_spec")
@@ -44,12 +46,15 @@ class Lock:
         return self._spec.turnstile.name
 
     def acquire(self, timeout_s: float | None = None, **foreign: Never) -> Lease:
-        """Wait until the lock is free, and return its lease.
+        """Wait until the lock is free, acquire it, and return its lease.
 
-        Wait for at most ``timeout_s`` seconds; the default is the option ``timeout_s`` that the lock was made with.
-        The lock is held until `release` or `Lease.release` is called, even if this thread ends or the returned lease is
-        thrown away. Raises `AcquireTimeout` if the lock was not free in time, and `Unavailable` if the engine could not
-        be reached. The lock is not held then.
+        Wait for at most ``timeout_s`` seconds. The default is the ``timeout_s`` option that the lock was created with.
+
+        The lock stays held until `release` or `Lease.release` is called, even if this thread ends or the
+        returned lease is discarded.
+
+        Raises `AcquireTimeout` if the lock was not free in time, and `Unavailable` if the backend could not be reached.
+        In both cases, the lock was not acquired.
         """
         if foreign:
             lock_options.refuse_acquire_options(foreign)
@@ -58,8 +63,8 @@ class Lock:
     def _acquire(self, session: Session, timeout_s: float | None, block: Lock | None = None) -> Lease:
         """Wait for the lock, and return its lease.
 
-        When called on entering a ``with`` statement, ``block`` is the lock object used in that
-        statement. Otherwise it is None.
+        ``block`` is the lock object whose ``with`` statement is being entered, or None for a direct call. It is
+        recorded with the lease, so that the end of that statement releases the right one.
         """
         spec = self._spec
         lease: Lease | None = session.held_leases.top(spec.key) if spec.reentrant else None
@@ -67,8 +72,8 @@ class Lock:
             waits_s = spec.timeout_s if timeout_s is None else timeout_s
             strategy = spec.strategy
             if session.held_leases.any_held():
-                # A thread that already holds a lock may be acquiring the same lock again. Check whether it would
-                # deadlock, or has to wait in a different way.
+                # The caller may already hold this very lock, so check that waiting for it cannot deadlock. For example,
+                # a reader that acquires the lock again must not queue behind a waiting writer.
                 strategy = leases.strategy_for(session, spec, waits_s, in_block=block is not None)
             if spec.sticky:
                 use = StickyUse()
@@ -107,10 +112,10 @@ class Lock:
         return lease
 
     def release(self) -> None:
-        """Release the lease of this lock that the running thread acquired last.
+        """Release this lock. If the current thread has acquired it several times, undo only the latest acquisition.
 
-        If the thread holds no such lease, release one that another thread left behind when it ended. Raises `Misuse` if
-        there is no lease to release, and `LeaseLost` if the lease was lost before.
+        If the thread does not hold the lock, release a lease that another thread left behind when it ended. Raises
+        `Misuse` if there is no lease to release, and `LeaseLost` if the lease had already been lost.
         """
         lease, last = leases.pop_held(self._client.session, self._spec)
         if last:

@@ -48,22 +48,25 @@ class Partitions:
         grace_s: float = 0.0,
         revoke_timeout_s: float = REVOKE_TIMEOUT_S,
     ) -> Share:
-        """Join the processes (members) that divide these partitions among themselves, and return a `Share` with the
-        partitions that this member owns.
+        """Join the processes (members) that divide these partitions of work among themselves. Return a `Share`, which
+        shows the partitions that this member owns.
 
-        The share changes in the background as members join and leave, until `Share.leave` is called. ``payload`` is
+        The share changes in the background as members join and leave, until you call `Share.leave`. ``payload`` is
         visible to anyone who lists the members.
 
         ``on_assigned(partition, lease)`` is called after this member has become the owner of a partition.
-        ``on_revoked(partition)`` is called before a partition goes to another member, or after its lease was lost. The
-        next owner gets the partition when ``on_revoked`` returns, or after ``revoke_timeout_s`` seconds (30 by default)
-        at the latest; later writes by `PartitionLease.save` are refused. Callbacks run in parallel, each in a thread of
-        its own, but never two at a time for the same partition.
+        ``on_revoked(partition)`` is called before a partition goes to another member, or after its lease was lost.
+        Callbacks run in parallel, each in a thread of its own, but never two at a time for the same partition. They
+        may be coroutine functions.
 
-        A member with ``weight=2`` gets twice as many partitions as one with ``weight=1``. Partitions that a
-        member gives up go to members of its ``zone`` first. If a member with a ``name`` leaves or dies, its
-        partitions stay without an owner for ``grace_s`` seconds, and it gets them back if it rejoins under the
-        same name within that time.
+        The next owner gets a partition when ``on_revoked`` returns, or at the latest after ``revoke_timeout_s`` seconds
+        (30 by default). From then on, this member's calls of `PartitionLease.save` for that partition are refused.
+
+        A member with ``weight=2`` gets twice as many partitions as one with ``weight=1``. Partitions that a member
+        gives up go to members of its ``zone`` first.
+
+        A ``name`` lets a member keep its partitions across a restart. If it leaves or dies, they stay without an owner
+        for ``grace_s`` seconds. It gets them back if it rejoins under the same name within that time.
 
         Raises `Misuse` if the other members divide the work into a different number of partitions, or if a live member
         already has this ``name``.
@@ -117,7 +120,11 @@ class Partitions:
 
 
 class PartitionLease(Lease):
-    """The lease of one partition. Its owner can save a checkpoint, which the next owner can load."""
+    """A process's lease on one partition, a numbered part of the work that several processes share.
+
+    The process can save its progress on that partition as a checkpoint. The partition's next owner can load the
+    checkpoint and continue from there.
+    """
 
     __slots__ = ("_lock", "_opened", "_share", "partition")
 
@@ -152,13 +159,15 @@ class PartitionLease(Lease):
             drive(cells.put(self._session, self._open(), checkpoint, []))
 
     def decline(self, for_s: float | None = None, why: str = "") -> None:
-        """Give up a partition that this member (process) cannot handle, so that another member can try.
+        """Give up this partition of the work because this process cannot handle it, so that another process can try.
 
-        The partition is not assigned to this member again for ``for_s`` seconds, or by default for as long as it stays
-        a member. ``on_revoked`` is called, as for any partition that moves, and this member gets another partition in
-        exchange. If every member has declined the partition, it has no owner, and a warning is logged. It is offered
-        again after ``for_s``, to new members, and by `Partitions.rebalance`. The reason ``why`` is shown in the history
-        of `Partitions.assignment`.
+        This process gets another partition in exchange, and its ``on_revoked`` callback is called as usual. It does not
+        get the declined partition again for ``for_s`` seconds. By default, it never does until it leaves and rejoins.
+
+        If all processes decline a partition, it has no owner, and a warning is logged. It is offered again when
+        ``for_s`` has passed, when a new process joins, or when you call `Partitions.rebalance`.
+
+        ``why`` is your reason for declining. It is shown in the history of `Partitions.assignment`.
         """
         drive(self._share.decline(self.partition, for_s, why))
 
@@ -216,7 +225,9 @@ class Share(StaysInProcess):
         return self._share.member_id
 
     def wait_change(self, timeout_s: float | None = None) -> bool:
-        """Wait until `owned` has changed, and return True. Return False if ``timeout_s`` seconds pass first."""
+        """Wait until this process gains or loses a partition of the shared work, and return True. Return False if
+        ``timeout_s`` seconds pass first.
+        """
         return drive(self._share.wait_change(self._until(timeout_s)))
 
     def events(self, timeout_s: float | None = None) -> Iterator[PartitionEvent[PartitionLease]]:

@@ -1,8 +1,11 @@
-"""The release of leases when SIGTERM ends a process, which runs no exit handlers then.
+"""A SIGTERM handler that releases this process's leases before the process dies.
 
-SIGTERM still does what it did without holdfast: it ends the process by that signal. Before that, the leases are
-released. A program that handles SIGTERM itself keeps its handler. Other code that asks for the handler gets
-`signal.SIG_DFL`, as if there were none. So a handler that is installed later, or put back, works as without holdfast.
+The handler is needed because Python runs no `atexit` functions on SIGTERM. After releasing the leases, it lets the
+signal kill the process as usual.
+
+If the program has its own SIGTERM handler, holdfast leaves that in place. Holdfast's handler is also invisible to
+other code: `signal.getsignal` reports it as `signal.SIG_DFL`. So code that installs or restores a handler later
+behaves as it would without holdfast.
 """
 
 from __future__ import annotations
@@ -46,17 +49,18 @@ class ReleasingDefault(int):
             signal.raise_signal(signum)
 
     def __del__(self) -> None:
-        # This handler object is garbage-collected when the program installs its own SIGTERM handler in its place.
-        # Arrange for holdfast's handler to be reinstalled if the program later removes its own.
+        # This object is garbage-collected when the program replaces it with a SIGTERM handler of its own. Watch that
+        # new handler, so that holdfast's can be reinstalled once the new one is removed.
         _follow(_signal.getsignal(signal.SIGTERM))
 
 
 def watch(engine: Capabilities, session: Session | None = None) -> None:
-    """Arrange for the leases of a client's ``session`` to be released if this process is terminated by SIGTERM. Do
-    nothing if ``engine`` notices by itself when a process ends.
+    """Make sure that the leases of ``session`` are released if SIGTERM terminates this process.
 
-    If ``session`` is None, only install the signal handler. Make such a call as soon as a client is created, because
-    only the main thread can install a handler, and the session may later be opened in another thread.
+    Do nothing if the lock backend notices by itself when a process ends. ``engine`` describes that backend.
+
+    A new client should first call this without a ``session``, just to install the signal handler. Only the main thread
+    can install one, and the session may later be opened in another thread.
     """
     if engine.scope != "fleet":
         return
@@ -68,8 +72,8 @@ def watch(engine: Capabilities, session: Session | None = None) -> None:
 def _install(_: object = None) -> None:
     """Install a SIGTERM handler that releases this process's leases before it exits.
 
-    If the application has its own SIGTERM handler, leave that in place, and install this one only
-    when that handler is removed.
+    If the program has its own SIGTERM handler, leave that in place. A weak reference to that handler then calls this
+    function again when the handler is garbage-collected.
     """
     if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
         _follow(_signal.getsignal(signal.SIGTERM))
@@ -85,11 +89,12 @@ _followed: weakref.ref[Any] | None = None
 
 
 def _follow(handler: Any) -> None:
-    """Arrange for holdfast's SIGTERM handler to be installed once the program's own ``handler`` is
-    removed and garbage-collected.
+    """Install holdfast's SIGTERM handler later, when the program stops using its own ``handler``.
 
-    This is needed for servers such as uvicorn, which handle SIGTERM while they shut down, then restore the default
-    handler and send the signal to themselves again.
+    Python does not announce that a handler was removed, so this waits for ``handler`` to be garbage-collected.
+
+    For example, uvicorn catches SIGTERM, shuts down, removes its handler, and sends itself SIGTERM again. Holdfast's
+    handler must be in place by then, or the second signal would kill the process without releasing its leases.
     """
     global _followed  # noqa: PLW0603
     if callable(handler) and not isinstance(handler, ReleasingDefault):
@@ -116,8 +121,9 @@ def _is_handled_in_c(signum: int) -> bool:
 def release_all() -> None:
     """Release the leases of all clients that are still open. Later use of these clients raises `Misuse`.
 
-    This may run in a signal handler, where the interrupted code may hold any lock, such as that of a connection or of a
-    logger. So other threads do the work, with new connections, and this waits for at most `PATIENCE_S` seconds.
+    This may run in a signal handler. The interrupted code may hold a mutex, such as that of a connection or a logger,
+    and waiting for it would deadlock. The leases are therefore released in new threads, over new connections. This
+    function waits at most `PATIENCE_S` seconds for those threads.
     """
     waits: list[_thread.LockType] = []
     with contextlib.suppress(Exception):

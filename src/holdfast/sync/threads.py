@@ -1,4 +1,8 @@
-"""What only the blocking API needs. `aio.tasks` has the same names for the asyncio API."""
+"""Helpers for the blocking API: a mutex that serializes calls to an object, and a check of
+functions that a lock decorates.
+
+`aio.tasks` has helpers with the same names for the asyncio API.
+"""
 
 from __future__ import annotations
 
@@ -50,9 +54,10 @@ def new_lock(_: Session) -> OneCallAtATime:
 def check_function(function: Callable[P, R]) -> Callable[P, R]:
     """Check that a blocking (non-async) lock can decorate ``function``, and return the function to decorate.
 
-    Raises `Misuse` for an async function or a generator, whose body would run after the lock is released. If
-    ``function`` is a plain wrapper around an async function, only a call can show whether it is safe. In that case the
-    returned function raises `Misuse` whenever a call returns a coroutine.
+    Raise `Misuse` for an async function or a generator. Its body would run only after the lock was released.
+
+    An ordinary function that wraps an async one is allowed, because it may run the coroutine to the end itself. It is
+    returned with an added check, which raises `Misuse` if a call returns a coroutine.
     """
     title = getattr(function, "__qualname__", repr(function))
     if not callable(function):

@@ -20,9 +20,10 @@ __all__ = ["aio_client", "client"]
 
 
 def client(*, patience_s: float = 5.0, hooks: Sequence[Hook] = ()) -> FakeClient:
-    """Return a blocking client for tests, with an engine in memory and a simulated clock.
+    """Return a blocking client for tests. It keeps its locks in memory, and uses a simulated clock.
 
-    ``clock.advance`` moves the clock. ``patience_s`` and ``hooks`` are those of `holdfast.connect`.
+    Call ``clock.advance`` on the client to move that clock. The keyword arguments ``patience_s`` and ``hooks`` mean the
+    same as in `holdfast.connect`.
     """
     from .threads import new_client
 
@@ -30,10 +31,10 @@ def client(*, patience_s: float = 5.0, hooks: Sequence[Hook] = ()) -> FakeClient
 
 
 def aio_client(*, patience_s: float = 5.0, hooks: Sequence[Hook] = ()) -> AsyncFakeClient:
-    """Return an asyncio client for tests, with an engine in memory and a simulated clock.
+    """Return an asyncio client for tests. It keeps its locks in memory, and uses a simulated clock.
 
-    ``clock.advance`` moves the clock. ``patience_s`` and ``hooks`` are those of `holdfast.connect`. This function may
-    be called while no event loop runs.
+    Await ``clock.advance`` on the client to move that clock. The keyword arguments ``patience_s`` and ``hooks`` mean
+    the same as in `holdfast.connect`. This function does not need a running event loop.
     """
     from .tasks import new_client
 
@@ -61,5 +62,7 @@ else:
 
     @pytest.fixture
     def ahf() -> AsyncFakeClient:
-        """Return an asyncio client for one test, with an engine in memory and a simulated clock."""
+        """Provide an asyncio holdfast client as a pytest fixture. It keeps its locks in memory,
+        and uses a simulated clock.
+        """
         return aio_client()

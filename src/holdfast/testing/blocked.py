@@ -19,8 +19,10 @@ RUNS_S = 1.0
 
 @dataclass(slots=True)
 class _Place:
-    """The bytecode instruction at which a thread was last seen, and how many checks in a row have
-    found the thread asleep there.
+    """The bytecode instruction at which a thread was last seen, kept in order to detect that the thread is blocked.
+
+    `BlockedThreads` samples each thread repeatedly. ``looks`` counts the samples that found the thread
+    asleep at this instruction.
     """
 
     instruction: object
@@ -38,9 +40,11 @@ class BlockedThreads:
         self._places: weakref.WeakKeyDictionary[threading.Thread, _Place] = weakref.WeakKeyDictionary()
 
     def has(self, thread: threading.Thread, frame: FrameType | None) -> bool:
-        """Return whether a thread is blocked. ``frame`` is the frame that it executes now.
+        """Take one sample of ``thread``, and return whether it now counts as blocked. ``frame``
+        is its current stack frame.
 
-        A thread counts as blocked after it was found asleep at the same instruction several times.
+        A thread counts as blocked once `LOOKS` calls have found it asleep at the same instruction. A thread that has
+        kept running for `RUNS_S` real seconds counts as blocked too.
         """
         instruction = frame and (frame.f_code, frame.f_lasti)
         place = self._places.get(thread)
@@ -55,9 +59,10 @@ class BlockedThreads:
         return place.looks >= LOOKS or monotonic() - place.runs_since > RUNS_S
 
     def forget(self, thread: threading.Thread) -> None:
-        """Clear the record of where ``thread`` was last seen blocked.
+        """Discard the samples taken of ``thread``, so that the detection of whether it is blocked starts afresh.
 
-        This is called when the thread is waiting for the test's simulated clock, which does not count as being blocked.
+        The test's simulated clock calls this for a thread that is waiting for that clock. Only other kinds of waiting,
+        such as for an event, should count as blocked.
         """
         self._places.pop(thread, None)
 

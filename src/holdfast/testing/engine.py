@@ -1,4 +1,7 @@
-"""An engine in memory that fails when a test says so, and leases that a test can end."""
+"""An in-memory lock backend for tests, with fault injection.
+
+A test can make chosen calls to the backend fail, or take a lock away from its holder.
+"""
 
 from __future__ import annotations
 
@@ -50,10 +53,15 @@ class ScriptedEngine(MemoryEngine):
         return AsyncScriptedLink(self)
 
     def unavailable(self, times: int | None = None, op: Op | None = None, done: bool = False) -> Fault:
-        """Make the next ``times`` calls of the operation ``op`` fail, by default all calls of all operations.
+        """Make calls to this test backend fail, and return a `Fault` object for the simulated failure.
 
-        With ``done=True`` each call is executed, and only the reply is lost. The calls succeed again after the ``with``
-        block of the returned object, or when `available` is called.
+        ``times`` is the number of calls that fail. By default there is no limit. ``op`` restricts the failure to one
+        operation, such as "renew". By default all operations fail.
+
+        Normally a failed call is not executed. With ``done=True`` it is executed, and only its reply is lost.
+
+        To end the failure, call `available`. Or use the result in a ``with`` statement, and the
+        failure ends with the block.
         """
         if op is not None and op not in OPS:
             raise Misuse(f"op must be one of {', '.join(sorted(OPS))} (the operation that should fail), not {op!r}")
@@ -85,7 +93,7 @@ class ScriptedEngine(MemoryEngine):
 
 
 def take_away(lease: LeaseBase) -> None:
-    """Take a lock away from its holder, as if the engine had evicted it.
+    """Make the holder of ``lease`` lose its lock, as if the lock server had evicted that holder.
 
     The lease becomes LOST, and the next waiter gets the lock.
     """
@@ -118,11 +126,12 @@ class ScriptedLink(MemoryLink):
                 return super().call(request, timeout_s)
             if not fault.done:
                 raise Unavailable(
-                    f"the test made {request.op} unavailable: this is a simulated failure, and the request was "
-                    "not executed"
+                    f"simulated failure: the test made {request.op} requests fail, so this request was not executed"
                 )
             super().call(request, timeout_s)
-            raise OutcomeUnknown(f"the test lost the reply of {request.op} on purpose, after the request was executed")
+            raise OutcomeUnknown(
+                f"simulated failure: the {request.op} request was executed, but the test dropped its reply"
+            )
 
 
 class AsyncScriptedLink(AsyncMemoryLink):

@@ -1,4 +1,4 @@
-"""The simulated clock of asyncio tests, and the client that uses it."""
+"""A fake holdfast client for testing asyncio code, and the simulated clock that it runs on."""
 
 from __future__ import annotations
 
@@ -35,8 +35,9 @@ MAX_ITERATIONS = 20_000
 
 
 class FakeTaskMailbox(TaskMailbox):
-    """A notification queue for one waiting asyncio task in tests. The simulated clock can wake
-    the task even if it is empty.
+    """A queue of notifications on which one asyncio task waits in a test.
+
+    The simulated clock can also wake the task without a notification, when the task's timeout is reached.
     """
 
     __slots__ = ()
@@ -69,8 +70,10 @@ class AsyncClock:
     async def advance(self, seconds: float) -> None:
         """Move the simulated clock forward by ``seconds``.
 
-        All renewals, expiries and timeouts in that time happen in their order, before this method returns. Before the
-        clock moves, all other tasks run until they wait. Only one task at a time may call this.
+        First, all other tasks get to run until they have to wait for something. Then all renewals, expiries and
+        timeouts in that period happen in chronological order, before this method returns.
+
+        Only one task at a time may call this.
         """
         if not seconds >= 0:
             raise Misuse(f"the simulated clock cannot go back: seconds must be 0 or more, not {seconds!r}")
@@ -89,16 +92,19 @@ class AsyncClock:
     # The following methods are called by the client's runtime, not by tests.
 
     def use(self) -> None:
-        """Record that an asyncio task has just used the test client. The simulated clock does not advance by itself
-        until that task is waiting again.
+        """Record that an asyncio task has just used the test client.
+
+        The simulated clock moves only once the tasks have gone quiet. This call shows that a task is still
+        active, so the clock holds off.
         """
         self._steps += 1
 
     async def wait(self, mailbox: FakeTaskMailbox, deadline: float, moves_after_s: float) -> Signal | None:
-        """Wait for the next notification in ``mailbox``, and return it.
+        """Wait for the next notification in ``mailbox``, and return it. Return None if the simulated clock
+        reaches ``deadline`` first.
 
-        Return None if the simulated clock reaches ``deadline`` first. If nothing arrives for ``moves_after_s`` real
-        seconds, this method moves the clock itself, so that no test hangs.
+        A test might never advance the clock, and would then hang here. So after ``moves_after_s`` seconds of real time,
+        this method starts to advance it. Each step goes to the earliest deadline of any waiting task.
         """
         wait = object()
         self._waits[wait] = mailbox, deadline
@@ -208,17 +214,18 @@ class AsyncFakeClient(aio.Client):
         return AsyncFakeSession(self.engine, runtime, patience_s=self._patience_s, owner=whoami(), hooks=self._hooks)
 
     def other(self) -> AsyncFakeClient:
-        """Return another client, as another process would have.
+        """Return a second client, to play the part of another process in a test.
 
-        It shares the engine and the clock, and closes with this one.
+        Both clients share the same in-memory locks and simulated clock. Closing this client also closes the new one.
         """
         self._others.append(AsyncFakeClient(self.engine, self.clock, self._patience_s, self._hooks))
         return self._others[-1]
 
     def lose(self, lease: LeaseBase) -> None:
-        """Simulate the loss of ``lease`` in a test, as if the server had evicted its holder from the lock.
+        """Make the holder of ``lease`` lose its lock, as if the server had evicted that holder.
 
-        This is the same as ``lease.lose()``, but unlike that method it is visible to type checkers.
+        Leases of a test client also have a method ``lose()`` that does the same. That method is added at run time, so
+        type checkers do not know it.
         """
         take_away(lease)
 

@@ -1,4 +1,4 @@
-"""The simulated clock of blocking tests, and the client that uses it."""
+"""A fake holdfast client for testing synchronous (non-async) code, and the simulated clock that it runs on."""
 
 from __future__ import annotations
 
@@ -62,8 +62,10 @@ class FakeThreadMailbox:
 class Clock:
     """The simulated clock of a test. Leases, renewals and timeouts follow it, and `advance` moves it.
 
-    The clock also moves by itself when holdfast sleeps between two attempts, and when the test's own thread waits with
-    a timeout while no other thread could move it.
+    The clock also moves by itself in two cases:
+
+    - Holdfast sleeps between two attempts.
+    - The test's own thread waits with a timeout, and no other thread is running that could call `advance`.
     """
 
     def __init__(self) -> None:
@@ -83,10 +85,10 @@ class Clock:
     def advance(self, seconds: float, *, waiters: int = 0) -> None:
         """Move the simulated clock forward by ``seconds``.
 
-        All renewals, expiries and timeouts that fall in that period happen in order, before this method returns. Each
-        test thread that wakes up is given time to run: until it ends, waits again, or has run for one real second.
+        All renewals, expiries and timeouts in that period happen in order, before this method returns. Each test thread
+        that wakes up gets to run until it ends, waits again, or has run for one real second.
 
-        If ``waiters`` is given, first wait until that many test threads are waiting for a lock or
+        Pass ``waiters=n`` to hold the clock until n test threads are waiting, either for a lock or
         for simulated time to pass.
         """
         if not seconds >= 0:
@@ -111,10 +113,11 @@ class Clock:
         self._users.add(threading.current_thread())
 
     def wait(self, mailbox: FakeThreadMailbox, deadline: float, moves_after_s: float | None = None) -> Signal | None:
-        """Wait for the next notification in ``mailbox``, and return it.
+        """Wait for the next notification in ``mailbox``, and return it. Return None if the simulated clock
+        reaches ``deadline`` first.
 
-        Return None if the simulated clock reaches ``deadline`` first. If nothing arrives for ``moves_after_s`` real
-        seconds, this method moves the clock itself, so that no test hangs.
+        A test might never advance the clock, and would then hang here. So after ``moves_after_s`` seconds of real time,
+        this method starts to advance it. Each step goes to the earliest deadline of any waiting thread.
         """
         with self.changed, self._waiting(mailbox, deadline) as me:
             if moves_after_s is None:
@@ -193,7 +196,7 @@ class Clock:
                 self._blocked.forget(thread)
             elif thread.is_alive():
                 frame = frames.get(thread.ident or 0)
-                if thread in self._spawned or _drives(frame) or not self._blocked.has(thread, frame):
+                if thread in self._spawned or _is_in_blocking_call(frame) or not self._blocked.has(thread, frame):
                     return thread
         return None
 
@@ -223,8 +226,8 @@ class Clock:
         while not settled():
             if monotonic() > give_up_at:
                 raise TimeoutError(
-                    f"the simulated clock waited {STUCK_S:g} real seconds for {what} and gave up; thread "
-                    f"still working: {self._busy()}"
+                    f"cannot advance the simulated clock: it waited {STUCK_S:g} real seconds for {what} and "
+                    f"gave up; the test thread that is still running is {self._busy()}"
                 )
             # Nothing notifies this thread when another thread ends, so the timeout is short.
             self.changed.wait(0.0005)
@@ -251,9 +254,10 @@ def _current_frames() -> dict[int, FrameType]:
             gc.enable()
 
 
-def _drives(frame: FrameType | None) -> bool:
-    """Return whether the call stack that ends in ``frame`` includes `drive`, which means that its thread is inside a
-    blocking call of holdfast.
+def _is_in_blocking_call(frame: FrameType | None) -> bool:
+    """Return whether the thread that is executing ``frame`` is inside a blocking call of holdfast.
+
+    Such calls do their work through the function `drive`, so this looks for that function on the call stack.
     """
     while frame is not None:
         if frame.f_code is drive.__code__:
@@ -263,8 +267,10 @@ def _drives(frame: FrameType | None) -> bool:
 
 
 class FakeThreads(ThreadRuntime):
-    """The runtime of a blocking test client: it sleeps and runs background threads on a simulated clock. Its
-    random numbers are always 0.5.
+    """The object through which a synchronous test client sleeps, waits and starts background threads. All of
+    these follow a simulated clock.
+
+    Its random number generator always returns 0.5, so random delays are the same in every run.
     """
 
     def __init__(self, engine: ScriptedEngine, clock: Clock) -> None:
@@ -353,10 +359,10 @@ class FakeClient(sync.Client):
         return self._others[-1]
 
     def lose(self, lease: LeaseBase) -> None:
-        """Make the holder of ``lease`` lose its lock, as if the server had evicted it.
+        """Make the holder of ``lease`` lose its lock, as if the server had evicted that holder.
 
-        This does the same as ``lease.lose()``, but passes type checking: type checkers reject that call, because only
-        test leases have the method.
+        Leases of a test client also have a method ``lose()`` that does the same. That method is added at run time, so
+        type checkers do not know it.
         """
         take_away(lease)
 

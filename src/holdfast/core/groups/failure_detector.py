@@ -1,11 +1,13 @@
-"""A phi-accrual failure detector: how unlikely is the silence of a member, if it is healthy? Does no I/O, has no clock.
+"""A phi-accrual failure detector, which estimates from a process's heartbeats whether the process has failed.
 
-The detector learns how regularly a member sends heartbeats. phi rates the present silence on a scale without an upper
-end: at phi = 3, one healthy member in a thousand would be silent for that long. The user chooses the phi from which a
-member is suspect. See Hayashibara, Défago, Yared and Katayama (2004); Akka and Cassandra use this detector, too.
+The detector learns how regularly the heartbeats arrive. It then turns the time since the last one into a suspicion
+level called phi, which grows without limit. At phi = 3, only one healthy process in a thousand would be silent for that
+long. The user chooses the level at which a process is suspected. See Hayashibara, Défago, Yared and Katayama (2004).
+Akka and Cassandra use the same detector.
 
-The heartbeats are renewals of a member's lease, which others notice because the remaining time of the lease rises. All
-times come from the engine's clock. So an observer that was paused itself does not suspect anybody for that.
+Here, a heartbeat is a renewal of the process's lease. An observer notices it because the lease's remaining time goes
+up. All times come from the server's clock, so a pause of the observer does not make other processes look dead. This
+module does no I/O and reads no clock.
 """
 
 from __future__ import annotations
@@ -53,8 +55,8 @@ def check_threshold(threshold: float) -> float:
     number = isinstance(threshold, (int, float)) and not isinstance(threshold, bool)  # pyright: ignore[reportUnnecessaryIsInstance]
     if not number or not 0.5 <= threshold <= 100:
         raise Misuse(
-            "threshold must be a phi from 0.5 to 100 (the failure detector's level of suspicion; the default is "
-            f"8), not {shown(threshold)}"
+            f"threshold must be a number from 0.5 to 100, not {shown(threshold)}; it is the suspicion level "
+            "(phi) at which a silent process is suspected of having failed, and the default is 8"
         )
     return threshold
 
@@ -93,8 +95,10 @@ class FailureDetector:
         return -math.log10(max(chance, 10**-MAX_PHI))
 
     def silence_s(self, phi: float) -> float:
-        """Return the number of seconds without a heartbeat after which the suspicion level of
-        the process reaches ``phi``.
+        """Return how many seconds a monitored process must go without a heartbeat for this detector's
+        suspicion level to reach ``phi``.
+
+        This is the inverse of the method `phi`.
         """
         return self.mean_s + deviations(phi) * self.deviation_s
 
@@ -135,8 +139,8 @@ class HeartbeatHistory:
             longest_s = self.detector.silence_s(self._threshold)
             self.detector.learn(min(max(interval_s, 0.0), longest_s))
         else:
-            # `end` and `renewed_until` both estimate when the monitored process's lease expires. A delayed reply makes
-            # such an estimate too late, so keep the earlier of the two.
+            # `end` and `renewed_until` are two estimates of when the monitored lease expires. Network delay can only
+            # push an estimate later, so the earlier one is more accurate.
             self.renewed_until = min(self.renewed_until, end)
 
     @property
@@ -150,8 +154,8 @@ class HeartbeatHistory:
 
         At 3, only one healthy process in 1000 would be silent for this long.
         """
-        # The result stays constant between two polls of the group's members, because `silent_s` (the time since the
-        # last heartbeat) is measured only at each poll.
+        # `silent_s` is the time since the last heartbeat, as measured when the server was last polled. So phi rises
+        # with each poll, not continuously.
         return self.detector.phi(self.silent_s)
 
     @property

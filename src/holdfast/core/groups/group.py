@@ -1,7 +1,10 @@
-"""Groups of members, which are turnstiles that admit every claim. A membership is a lease of weight 0.
+"""Group membership: processes join a named group, and anyone can list the members that are alive.
 
-A member that crashed stays listed until its lease ends. So the list is good for routing requests and for sharing work.
-What must have only one owner needs a turnstile of its own.
+A group is implemented as a lock that any number of clients can hold at once. Each member holds a lease
+on it that uses no permits.
+
+A member that crashes stays listed until its lease expires. So the list is good enough for routing requests or spreading
+work. If a resource must have only one owner, protect it with a separate lock.
 """
 
 from __future__ import annotations
@@ -52,7 +55,7 @@ async def join(session: Session, claim_state: ClaimState) -> None:
     """Join a group of processes, and wait for the server's confirmation."""
     try:
         while (await session.enter(claim_state, nowait=False)).state is not State.ADMITTED:
-            # The join was not confirmed, because its lease expired before the server replied. Try again.
+            # Group membership is a lease, and this one expired before the server's reply arrived. Join again.
             pass
         session.mark_held(claim_state)
     except BaseException:
@@ -66,8 +69,9 @@ async def members(session: Session, turnstile: Turnstile, timeout_s: float | Non
 
 
 def watch(session: Session, turnstile: Turnstile) -> Watch[list[Member]]:
-    """Return a `Watch` that yields the members of the group of processes ``turnstile``, first as they are now
-    and then after each change.
+    """Return a `Watch` that yields a group's list of members, first immediately and then after each change.
+
+    ``turnstile`` identifies the group.
     """
     return Watch(session, turnstile, functools.partial(_look, session, turnstile))
 
@@ -84,12 +88,13 @@ async def _claims(session: Session, turnstile: Turnstile, give_up_at: float = NE
 
 
 class HealthCheck:
-    """A monitor that polls the list of a group's members, to detect when one of these processes fails."""
+    """A monitor that detects failed processes in a group, by polling the group's member list."""
 
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         self._session = session
         self._turnstile = turnstile
-        # Some engines do not show when a lease was renewed, because all leases of a client end together.
+        # Lease renewals serve as heartbeats. But some backends tie leases to the client's session, and show no renewals
+        # of single leases. Only those backends set `capabilities.ttl_s`.
         shows_renewals = session.engine.capabilities.ttl_s is None
         self._roster = Roster(check_threshold(threshold), shows_renewals)
         self._watch = Watch(session, turnstile, self._list)
@@ -105,7 +110,9 @@ class HealthCheck:
         return self._roster.view, self._roster.check_in_s
 
     def _on_events(self, events: list[MemberEvent]) -> None:
-        """Handle the news that members have joined or left the group, or have failed. Does nothing by default."""
+        """React to group members that have joined, left or failed. This is a hook for subclasses,
+        and does nothing by default.
+        """
 
 
 class MemberEvents(HealthCheck):
@@ -119,8 +126,11 @@ class MemberEvents(HealthCheck):
         self._events.extend(events)
 
     async def next_change(self, until: float) -> tuple[MemberEvent] | None:
-        """Wait until a process joins the group, leaves it or fails, and return the event in a tuple of one item."""
-        # Return None if no event comes before the time `until`.
+        """Wait until a process joins the group, leaves it or fails, and return ``(event,)``.
+
+        Return None if nothing happens by the deadline ``until``. The event is wrapped in a tuple to
+        match `Watch.next_change`.
+        """
         while not self._events:
             if await self._watch.next_change(until) is None:
                 return None
@@ -132,7 +142,7 @@ class MemberEvents(HealthCheck):
 
 
 class BackgroundHealthCheck(HealthCheck):
-    """Lists the members of a group in the background, to notice members that fail."""
+    """A background monitor that polls a group of processes, and detects members whose heartbeats have stopped."""
 
     async def begin(self) -> None:
         """List the members of the group now, and go on listing them in the background.
@@ -205,21 +215,22 @@ class HealthBase(StaysInProcess):
         """Return the failure detector's suspicion level (phi) for a member, based on the time since its last heartbeat.
         At 3, only one in 1000 healthy members would be silent for so long.
         """
-        # A result of `phi` means that a healthy member has a probability of 1 in `10 ** phi` of going
-        # so long without a heartbeat.
+        # The scale is logarithmic: 1 means one in 10 healthy members, 2 means one in 100, and so on.
         return self._view.phi(member)
 
     @property
     def age_s(self) -> float:
-        """How many seconds ago the members of the group were listed. This rises while the engine does not reply."""
+        """How many seconds ago the group's member list was last fetched. This keeps growing while
+        the server is unreachable.
+        """
         return self._session.runtime.now() - self._view.looked_at
 
     @property
     def _view(self) -> GroupView:
         if self._session.abandoned:
             raise Misuse(
-                "this view of the group members' health is no longer updated, because "
-                f"{self._session.abandoned}; call health() again in this process"
+                f"the result of health() is no longer updated after a fork ({self._session.abandoned}); call "
+                "health() again in this process"
             )
         return self._check.view
 

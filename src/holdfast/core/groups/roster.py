@@ -1,6 +1,8 @@
-"""The members of a group and their health, derived from successive listings. Does no I/O and has no clock.
+"""Tracks which processes belong to a group and whether they seem alive, by comparing each member
+list with the previous one.
 
-Health is a hint for programs that route requests. Only leases decide who owns something.
+A member's health is only a hint, useful for routing requests. It never decides who owns a resource: only leases do.
+This module does no I/O and reads no clock.
 """
 
 from __future__ import annotations
@@ -28,8 +30,8 @@ time is not known more exactly."""
 class Member(NamedTuple):
     """A live process that has joined a group.
 
-    ``id`` is unique to this membership, and ``owner`` names the member's process. Members that joined later have a
-    higher ``token``.
+    ``owner`` is the name of the process. ``id`` is new each time the process joins. ``token`` is a sequence number:
+    members that joined later have a higher one.
     """
 
     id: str
@@ -102,8 +104,8 @@ class Roster:
         ``threshold`` is the suspicion level (phi) at which a process is suspected of having failed. ``shows_renewals``
         says whether the server reports lease renewals, which serve as heartbeats.
         """
-        # A member becomes suspect when its phi (see `FailureDetector`) reaches `threshold`. `shows_renewals` says
-        # whether the engine shows when a lease was renewed. If it does not, a member counts as alive until it is gone.
+        # If the server does not report renewals, there are no heartbeats to check. Every member then counts as alive
+        # for as long as the server lists it.
         self.view = GroupView()
         self.check_in_s = NEVER_S
         """In how many seconds the group has to be listed again, so that no change is noticed late."""

@@ -1,7 +1,7 @@
-"""Watches: read a state again whenever it may have changed.
+"""Classes that follow changes of shared state on the server, such as a group's members or an election's leader.
 
-Notifications from the engine only say when to read. So a lost notification delays the news of a change but never loses
-the change.
+A notification from the server only prompts the client to read the state again. The client also polls. So if a
+notification is lost, the change is noticed later, but it is not missed.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ def check_in_s(runtime: Runtime, end_s: float) -> float:
 
 
 class ReadState(Protocol[T_co]):
-    """A callable that fetches the current state of a watched object, for example who leads an election."""
+    """The type of a callback that reads some shared state from the server, for example who leads an election."""
 
-    # The callable returns the current value and the number of seconds until a lease may expire. The caller reads the
-    # value again at that time, because no notification is sent when a lease expires.
+    # The callback returns the state, and the number of seconds after which to read it again. That is when the state
+    # could change without a notification, for example because the leader's lease expires.
 
     async def __call__(self) -> tuple[T_co, float]: ...
 
@@ -51,9 +51,9 @@ class ChangeSource(Protocol[T_co]):
 class Watch(Generic[T]):
     """A watcher that reports changes of some shared state, such as the leader of an election.
 
-    It always reports the latest state, but may skip intermediate ones. It fetches the state by calling ``read`` every
-    `LOOK_S` seconds, and also whenever a client joins or leaves ``turnstile``, the queue on the server that the state
-    depends on (such as the election's queue of candidates).
+    It always reports the latest state, but may skip intermediate ones. It calls ``read`` to fetch the state about
+    every 5 seconds. It also does so whenever a client joins or leaves the queue ``turnstile``, such as the
+    election's queue of candidates.
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, read: ReadState[T]) -> None:

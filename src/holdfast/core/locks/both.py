@@ -1,6 +1,8 @@
-"""Holding a lock of another library and one of holdfast together, while a fleet moves from the old one to the new one.
+"""Holds two locks at once, one from another library and one from holdfast. This lets a running system
+migrate to holdfast gradually.
 
-The old lock is acquired first. Both count towards one timeout, and either both are held or none.
+The other library's lock is called the old lock, and is acquired first. One timeout covers both locks. The caller ends
+up with either both or neither.
 """
 
 from __future__ import annotations
@@ -31,11 +33,14 @@ async def resolve(result: Any) -> Any:
 
 async def release_unused(lease: LeaseBase) -> None:
     """Release ``lease`` in order to roll back an unsuccessful attempt to acquire two locks together."""
-    # If the engine does not confirm the release at once, the release is completed in the background.
+    # Do not wait for retries: if the first attempt to release the lock fails, the client
+    # keeps trying in the background.
     claim_state = lease._claim_state  # pyright: ignore[reportPrivateUsage]
     if type(claim_state) is ClaimState:
         await lease._session.undo(claim_state, 0.0)  # pyright: ignore[reportPrivateUsage]
-    else:  # This is a sticky lease, which the client keeps for reuse, so `release` only hands it back to the client.
+    else:
+        # The lock has `sticky=True`. Releasing it normally needs no request, because the client
+        # caches the lease for reuse.
         with contextlib.suppress(HoldfastError):
             await resolve(lease.release())  # type: ignore[attr-defined]
 
@@ -86,9 +91,13 @@ async def acquire(
     timeout_s: float | None,
     block: object = None,
 ) -> Any:
-    """Acquire another library's lock (``old``) and then holdfast's lock (by calling ``new``), to hold both together.
+    """Acquire another library's lock and then a holdfast lock, in order to hold both.
 
-    Returns the lease of holdfast's lock, or None if either lock was not free in time. After a timeout or an
+    ``old`` is the other library's lock, and ``spec`` describes the holdfast lock. ``new`` is a function that
+    takes a timeout and acquires the holdfast lock. If a ``with`` statement is acquiring the locks, ``block`` is
+    the object in that statement.
+
+    Return the holdfast lease, or None if either lock was not free in time. After a timeout or an
     error, neither lock is held.
     """
     check_timeout(timeout_s)
@@ -139,28 +148,30 @@ def last(session: Session, spec: LockSpec) -> PairedLease | None:
 
 
 def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
-    """Remove and return the most recent pair of locks that the current thread or task is recorded as holding.
+    """Remove a pair of locks from the current thread's or task's list of held locks, and return the
+    pair without releasing it.
 
-    A pair consists of the holdfast lock ``spec`` and a lock from another library, acquired together through `Both`.
+    The pair consists of the holdfast lock ``spec`` and another library's lock. When a ``with`` statement ends,
+    ``block`` is the object in that statement, and selects the pair that it acquired. If ``block`` is None, the most
+    recent pair is removed. Raises `Misuse` if there is no such pair.
     """
-    # `block` is None, or the `Both` object whose `with` block is ending. In the second case, remove the acquisition
-    # that this block made. Raises `Misuse` if there is no such acquisition.
     try:
         pair: PairedLease = session.held_leases.pop(_key(spec), block)[0]
     except KeyError:
         raise Misuse(
-            f"this thread or task does not hold both {spec.turnstile.address} and the old lock that Both() pairs "
-            "it with"
+            "cannot release the pair of locks Both(old, new): this thread or task does not hold both "
+            f"{spec.turnstile.address} and the other library's lock"
         ) from None
     return pair
 
 
 async def release(pair: PairedLease, release_new: Callable[[], Any], error: BaseException | None = None) -> None:
-    """Release a holdfast lock by calling ``release_new``, and then the third-party lock that
-    ``pair`` holds together with it.
+    """Release both locks of ``pair``: first the holdfast lock, by calling ``release_new``, and
+    then the other library's lock.
 
-    The third-party lock is released even if ``release_new`` fails. ``error`` is an exception that the caller is already
-    handling, if any. A failure to release the third-party lock is added to it as a note instead of being raised.
+    The second lock is released even if the first release fails. ``error`` is an exception that the caller
+    is already handling, if any. If the second release fails, that failure is attached to ``error`` as a
+    note instead of being raised.
     """
     try:
         await resolve(release_new())
@@ -179,7 +190,7 @@ async def _release_old(pair: PairedLease, error: BaseException | None) -> None:
         await pair.old.release()
     except Exception as trouble:
         if not isinstance(trouble, LeaseLost):
-            _undo_later(pair.session, pair.old, trouble)
+            _handle_failed_undo(pair.session, pair.old, trouble)
         if error is None:
             raise
         error.add_note(str(trouble))
@@ -189,8 +200,10 @@ async def _release_old(pair: PairedLease, error: BaseException | None) -> None:
 
 
 async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
-    """Release a third-party library's lock (``old``) and the holdfast ``lease`` acquired with it, even if
-    the caller is interrupted.
+    """Roll back a failed attempt to acquire two locks together, by releasing both.
+
+    ``old`` is the lock from another library. ``lease`` is the holdfast lease, or None if none was acquired. The
+    rollback finishes even if the caller is interrupted.
     """
     begun = False
 
@@ -200,7 +213,7 @@ async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
         try:
             await old.undo()
         except Exception as trouble:
-            _undo_later(session, old, trouble)
+            _handle_failed_undo(session, old, trouble)
 
     interrupt: BaseException | None = None
     try:
@@ -224,19 +237,22 @@ async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
         raise interrupt
 
 
-def _undo_later(session: Session, old: ForeignLease, error: Exception) -> None:
-    """Handle a failure to release ``old``, a third-party library's lock that was held together with a holdfast lock.
-    Log ``error``, and retry the release in the background if possible.
+def _handle_failed_undo(session: Session, old: ForeignLease, error: Exception) -> None:
+    """Log that releasing another library's lock ``old`` failed with ``error``.
+
+    Also retry the release in the background, unless a late retry could release someone else's lock.
     """
     if old.marked:
         log.warning(
-            "the release of the old lock (the third-party lock that was passed to Both) failed, retrying: %s", error
+            "the release of the old lock failed and will be retried; this is the other library's lock in "
+            "Both(old, new): %s",
+            error,
         )
         session.runtime.spawn(_repeat_undo(session, old), "holdfast-old-lock")
     else:
         log.warning(
-            "the release of the old lock failed and is not retried (it is the third-party lock that was "
-            "passed to Both): %s",
+            "the release of the old lock failed and is not retried; this is the other library's lock in "
+            "Both(old, new): %s",
             error,
         )
 
@@ -258,8 +274,8 @@ def check_pair(old: Any, new: Any) -> None:
     """
     if new._spec.reentrant:
         raise Misuse(
-            "Both() cannot be reentrant, because the lock passed as old cannot be acquired twice: leave out "
-            "reentrant=True on the new lock"
+            "Both(old, new) cannot be reentrant, because the lock 'old' cannot be acquired twice: leave out "
+            "reentrant=True when you create the lock 'new'"
         )
     if type(old) is type(new) and old._client is new._client and old._spec.key == new._spec.key:
         raise Misuse(

@@ -1,8 +1,12 @@
-"""The lease that a client keeps for one sticky lock, and the threads or tasks that use it. No I/O.
+"""Bookkeeping for sticky locks. When the application releases such a lock, the client caches the
+lease for its next acquisition.
 
-A mutex protects all of this. It is held for a few steps only. ``KeptLease.user`` says who uses the lease. It is always
-changed last: if an interrupt comes before that, the lease object of the interrupted use is garbage-collected, which
-ends the use.
+This module tracks the cached lease and the threads or tasks that take turns using it. It does no I/O. One mutex
+protects all of its state, and is only held briefly.
+
+``KeptLease.user`` says whose turn it is, and must always be updated last. That makes an exception such as
+KeyboardInterrupt safe halfway through an update. The interrupted caller still has the turn, and its lease object ends
+the turn when it is garbage-collected.
 """
 
 from __future__ import annotations
@@ -20,8 +24,10 @@ from ..session import Session
 
 
 class StickyUse:
-    """One acquisition of a sticky lock. The client keeps the lock's lease after each release, so
-    successive acquisitions share it.
+    """One acquisition of a lock with ``sticky=True``.
+
+    When the application releases such a lock, the client caches the lease instead of returning it to the server. So
+    many acquisitions can share one lease.
     """
 
     __slots__ = ("abandoned_watch", "claim_state", "is_ending", "kept_lease", "life", "mailbox", "over")
@@ -31,15 +37,15 @@ class StickyUse:
     claim_state: ClaimState
 
     def __init__(self) -> None:
-        # `over` says why this acquisition of the lock is not active: "not begun", "released" or "given up". It is an
-        # empty string while the lock is held.
+        # The status of this acquisition. It starts as "not begun", is empty while the lock is being acquired or held,
+        # and ends as "released" or "given up".
         self.over = "not begun"
-        # This is True if the user's code was interrupted while acquiring or releasing the lock, so that a
-        # background task has to clean up.
+        # Whether a background task has been asked to end this acquisition. That happens when an exception such as
+        # KeyboardInterrupt interrupts an acquire or a release.
         self.is_ending = False
         self.life: LeaseLife | None = None
-        # If a thread or task ends without releasing the lock, this is set to an observer that is notified when another
-        # client wants the lock. Otherwise it is None.
+        # This is set only if the thread or task ends without releasing the lock. The observer then logs a warning if
+        # other clients wait for the lock.
         self.abandoned_watch: ClaimObserver | None = None
 
     @property
@@ -100,14 +106,16 @@ class KeptLease:
     __slots__ = ("_forget", "_session", "batch_s", "claim_state", "key", "queue", "user", "was_kept", "yield_at")
 
     def __init__(self, session: Session, key: str, forget: Callable[[KeptLease], None]) -> None:
-        """Set up the state for the sticky lock ``key``. No lease has been acquired for it yet."""
-        # `forget` is a callback that removes this object from its client. It is called once no lease is kept and no
-        # thread or task uses the lock.
+        """Create an empty cache for the lease of the lock ``key``.
+
+        ``forget`` is a callback that removes this cache from the client. It is called once no lease is cached and no
+        thread or task uses the lock.
+        """
         self._session = session
         self._forget = forget
         self.key = key
         self.batch_s = 0.0
-        # This is the state of the lease that the client keeps between uses of the lock. It is set as soon as the lease
+        # The lease that the client caches from one acquisition of the lock to the next. It is stored here as soon as it
         # is requested, so the server may not have granted it yet.
         self.claim_state: ClaimState | None = None
         self.user: StickyUse | None = None
@@ -118,17 +126,19 @@ class KeptLease:
         self.was_kept = False
 
     def keep(self, claim_state: ClaimState) -> None:
-        """Hold on to a lease, so that this client can acquire the same lock again without a request to the server."""
+        """Cache the lease ``claim_state``. After the application releases the lock, the client can then acquire it
+        again without asking the server.
+        """
         with self._session.mutex:
             self.claim_state, claim_state.observer = claim_state, self
         if claim_state.wanted:
-            # Other clients were already waiting for the lock before this object became its observer, so call
-            # the handler that it missed.
+            # Other clients began to wait for the lock before we started to observe the lease. We missed that
+            # notification, so handle it now.
             self.on_wanted(claim_state)
 
     def drop(self) -> None:
-        """Stop keeping the current lease for reuse. This only clears local state, and does not
-        release the lease on the server.
+        """Forget the cached lease. Nothing is sent to the server: if the lease is still held,
+        the caller must release it.
         """
         self.claim_state, self.yield_at, self.was_kept = None, NEVER_S, False
 
@@ -148,10 +158,10 @@ class KeptLease:
             user.abandoned_watch.on_wanted(claim_state)
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Return whether a lease that this client kept for reuse can now be released, and if so, stop keeping it.
+        """Remove the lease ``claim_state`` from this cache if it is time to let other clients have the lock.
 
-        It can be released if no thread or task is using it, and the time to let other clients have the
-        lock (``yield_at``) has come.
+        Return True if it was removed; the caller should then release it on the server. Return False before the time
+        ``self.yield_at``, or while a thread or task is using the lease.
         """
         with self._session.mutex:
             claim_state.release_at = NEVER_S
@@ -165,8 +175,8 @@ class KeptLease:
             return True
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Handle the end of the lease that this client was keeping for reuse. The next thread or task that wants the
-        lock has to acquire a new lease.
+        """Remove a lease that has ended from this cache. The next thread or task that wants the lock must get a
+        new lease from the server.
         """
         with self._session.mutex:
             if self.claim_state is claim_state:
@@ -176,8 +186,8 @@ class KeptLease:
     # another, reusing the same lease.
 
     def end_use(self, use: StickyUse) -> ClaimState | None:
-        """End one thread's or task's use of a sticky lock. If possible, keep its lease for the next user in this
-        client instead of releasing it.
+        """End the acquisition ``use`` when a thread or task releases the lock. If possible, the lease stays cached for
+        this client's next acquisition.
         """
         # Returns None if there is nothing left for the caller to do. If the lease cannot be kept, returns its
         # `ClaimState`, and the caller must release the lease on the server.
@@ -186,8 +196,8 @@ class KeptLease:
             if use.over:
                 return None
             if self.user is not use or claim_state.ended:
-                # The lease has ended, or no longer belongs to this thread or task, so it cannot be kept for reuse.
-                # Return it for the caller to release, which raises `LeaseLost` if it was lost.
+                # The lease has ended, or it is no longer this caller's turn, so there is nothing to cache. The caller
+                # must do an ordinary release. That raises `LeaseLost` if the lease was lost.
                 return claim_state
             now = self._session.runtime.now()
             if self.claim_state is not claim_state or now >= self.yield_at or claim_state.is_over(now):
@@ -196,8 +206,8 @@ class KeptLease:
             claim_state.hold_until = NEVER_S
             if claim_state.on_lost:
                 claim_state.on_lost = []
-            # `life` is the object that reports events to the monitoring hooks, and it belongs to the acquisition that
-            # is ending. Clear it before `_pass_on`, which may hand the lease to another thread or task at once.
+            # Detach this acquisition's monitoring (`life`) from the shared lease now. After `_pass_on`, another thread
+            # or task may already be using the lease.
             claim_state.life = None
             self._pass_on(claim_state)
             use.over = "released"
@@ -208,17 +218,16 @@ class KeptLease:
         return None
 
     def cancel_use(self, use: StickyUse) -> ClaimState | None:
-        """Cancel ``use``, one thread's or task's attempt to acquire a sticky lock (a lock whose lease the client
-        keeps between acquisitions).
+        """Cancel ``use``, an attempt by one thread or task to acquire the lock.
 
-        Return the `ClaimState` of a lock request that the caller must now release on the server, or None if
-        there is nothing to release.
+        If the attempt leaves a lease or a pending lock request on the server, return it: the caller must release
+        it. Otherwise return None.
         """
         with self._session.mutex:
             if self.user is use:
                 claim_state = self.claim_state
-                # `self.claim_state` is None while the lease is being released or renewed. In that case, get the lease's
-                # state from `use`, which is the attempt to acquire the lock that is being cancelled here.
+                # While a lease is being released or renewed, it is taken out of `self.claim_state`. Only the cancelled
+                # attempt `use` still refers to it then, so look there.
                 unkept = getattr(use, "claim_state", None) if claim_state is None else None
                 if unkept is not None or (claim_state is not None and (claim_state.ended or not claim_state.admitted)):
                     self._pass_on(None)
@@ -231,11 +240,12 @@ class KeptLease:
             return None
 
     def _pass_on(self, claim_state: ClaimState | None) -> None:
-        """Hand a sticky lock's lease to the next thread or task of this process that waits for it. If none
-        waits, keep the lease for later.
+        """Give the lock to the next thread or task of this client that waits for it. If none waits,
+        cache the lease for later.
+
+        ``claim_state`` is the lease to pass on. If it is None, the next thread or task must get a
+        new lease from the server.
         """
-        # `claim_state` is the lease to hand on, or None if that lease has ended. In that case, the next thread or task
-        # has to acquire a new lease from the server.
         if claim_state is None:
             self.drop()
         queue = self.queue
@@ -252,15 +262,16 @@ class KeptLease:
         elif self.yield_at < NEVER_S:
             self.schedule_release(claim_state)
         elif claim_state.renews and not self.was_kept:
-            # This client keeps the released lock for reuse until another client asks for it. With some backends, it
-            # learns of waiting clients only from the reply to a lease renewal, so schedule a renewal now.
+            # The lease is now idle, and stays cached until another client wants the lock. Some backends report waiting
+            # clients only in the reply to a renewal, so renew now.
             self.was_kept = True
             claim_state.due = min(claim_state.due, self._session.runtime.now())
             self._session.renewer.reschedule(claim_state)
 
     def schedule_release(self, claim_state: ClaimState) -> None:
-        """Schedule the background release of a lease that this client has kept for reuse. It is not released if a
-        thread or task is using it at that time.
+        """Schedule the cached lease to be released in the background at the time ``self.yield_at``.
+
+        The release is skipped if a thread or task is using the lease by then.
         """
         claim_state.release_at = self.yield_at
         self._session.renewer.reschedule(claim_state)

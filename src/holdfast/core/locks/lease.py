@@ -22,15 +22,16 @@ LeaseState = Literal["HELD", "UNSURE", "LOST", "RELEASED"]
 
 def new_claim_state(session: Session, spec: LockSpec) -> ClaimState:
     """Create the object that tracks one attempt to acquire a lock. Nothing is sent to the server yet."""
-    # The caller must wrap the result in a `Lease` before it sends the first request. If an interrupt then abandons the
-    # attempt, the garbage collection of that `Lease` releases the lock.
+    # The caller must wrap the result in a `Lease` before it sends the first request. Then, if KeyboardInterrupt aborts
+    # the call, the `Lease` is garbage-collected and releases the lock.
     return session.new_claim_state(spec.turnstile, spec.weight, spec.ttl_s, spec.renew, spec.max_hold_s, spec.payload)
 
 
 async def acquire(session: Session, claim_state: ClaimState, strategy: Strategy, timeout_s: float | None) -> None:
-    """Wait until this client has the lock. If that fails, the client leaves the queue.
+    """Wait until this client holds a lock. If that fails, withdraw the request for the lock.
 
-    Raises `AcquireTimeout`, `Unavailable` or `Misuse`.
+    ``claim_state`` is that request. ``strategy`` decides how to wait, for example by queueing or by polling. Raises
+    `AcquireTimeout`, `Unavailable` or `Misuse`.
     """
     give_up_at = NEVER_S if timeout_s is None else deadline(session.runtime, timeout_s)
     try:
@@ -69,10 +70,12 @@ async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
 
 
 def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[Any, bool]:
-    """Remove the record of the current thread's or task's most recent acquisition of the lock ``spec``.
+    """Remove the current thread's or task's most recent acquisition of the lock ``spec`` from its list of held locks.
 
-    Return its lease, and whether the caller has to release it. If ``block`` (a lock object) is given, remove the
-    acquisition made by its ``with`` block instead. Raises `Misuse` if there is no such acquisition.
+    When a ``with`` statement ends, pass its lock object as ``block`` to remove that statement's acquisition instead.
+
+    Return ``(lease, must_release)``. ``must_release`` is False if, for example, an outer acquisition of a reentrant
+    lock still uses the lease. Raises `Misuse` if there is no such acquisition.
     """
     try:
         return session.held_leases.pop(spec.key, block)
@@ -84,10 +87,11 @@ def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[An
 
 
 def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, in_block: bool) -> Strategy:
-    """Choose how the current thread or task should wait for the lock that ``spec`` describes, and return that strategy.
+    """Return the strategy with which the current thread or task should wait for the lock ``spec``.
 
-    Raises `Misuse` if the caller already holds the lock and would deadlock by waiting for it. If the call has a timeout
-    and is not the start of a ``with`` block (``in_block`` is false), `AcquireTimeout` is raised instead.
+    This also detects a caller that would deadlock because it already holds the lock. A plain ``acquire()`` with a
+    timeout then gets `AcquireTimeout` at once. Any other such caller gets `Misuse`. The keyword argument ``in_block``
+    is true if the caller is a ``with`` statement.
     """
     held = session.held_leases
     own = held.leases(spec.key)
@@ -95,8 +99,8 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
     if not own and not other_side:
         return spec.strategy
     check_timeout(timeout_s)
-    # This thread or task already holds the lock, so waiting for it would normally deadlock. It does not if the held
-    # lease will expire by itself, so allow the wait in that case.
+    # This thread or task already holds the lock, so waiting for it would normally deadlock. But waiting is safe if the
+    # held lease will expire by itself.
     if not in_block and any(lease._ends_by_itself for lease in [*own, *other_side]):  # pyright: ignore[reportPrivateUsage]
         return spec.strategy
     if other_side and spec.weight == 1:
@@ -112,42 +116,46 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
 
 
 class _ReadAgain:
-    """A waiting strategy for a thread or task that already holds a read lock and acquires it again. It raises `Misuse`
-    instead of queueing behind a waiting writer, which would deadlock.
+    """The way to acquire a read lock that the calling thread or task already holds: try once, and never wait.
+
+    If a writer is already waiting, the attempt raises `Misuse`.
     """
 
-    # The new read request must not queue behind a waiting writer. The writer waits for this thread or
-    # task, so that would deadlock.
+    # The caller already holds the read lock, so a waiting writer is waiting for the caller. Queueing behind
+    # that writer would deadlock.
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
         if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is not State.ADMITTED:
             raise Misuse(
                 f"this thread or task already holds {claim_state.turnstile.address} for reading, and a writer "
-                "waits for it, so acquiring it again would deadlock: reentrant=True allows acquiring it again"
+                "waits for it, so a second read lock would deadlock; create the lock with reentrant=True to "
+                "reuse the first one"
             )
 
 
 def claim_state_of(session: Session, lease: LeaseBase) -> ClaimState:
-    """Return the `ClaimState` that tracks ``lease`` inside the client. Raises `Misuse` if the lease was acquired by
-    another client than that of ``session``.
-    """
+    """Return the internal state of ``lease``. Raises `Misuse` unless the lease belongs to the client ``session``."""
     if not isinstance(lease, LeaseBase):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(
-            f"a cell is opened under a lease, not under {lease!r}: pass the lease that acquiring a lock "
-            "returned, since only a lock's holder may write to a cell"
+            f"a cell is opened under a lease, but {lease!r} is not a lease: a cell is a lock-protected value, "
+            "so acquire the lock and pass the lease that it returns"
         )
     if lease._session is not session:  # pyright: ignore[reportPrivateUsage]
         lease._session.refuse_fork()  # pyright: ignore[reportPrivateUsage]
-        raise Misuse("this lease belongs to another client; open the cell through the client that acquired the lease")
+        raise Misuse(
+            "this lease belongs to another client; get the lock-protected value with cell() from the same client "
+            "that acquired the lease"
+        )
     return lease._held_claim_state()  # pyright: ignore[reportPrivateUsage]
 
 
 def hand_out(lease: L) -> L:
-    """Mark ``lease`` as handed over to the application, and return it. From now on, the lock stays held even if the
-    lease object is garbage-collected.
+    """Return ``lease``, ready to be given to the application.
+
+    Until now, garbage collection of the lease object would have released the lock, as a safeguard against an
+    interrupted ``acquire()``. This function turns that safeguard off.
     """
-    # `handle` is a weak reference that releases the lock if the lease object is garbage-collected. That guards against
-    # an interrupt before the application receives the lease, and is no longer needed now.
+    # `handle` is the weak reference whose callback would release the lock.
     lease._claim_state.handle = None  # pyright: ignore[reportPrivateUsage]
     return lease
 
@@ -216,8 +224,10 @@ class LeaseBase(OneInProcess):
     def ensure_held(self) -> None:
         """Raise `LeaseLost` if the lease is not held.
 
-        With ``on_unsure="raise"``, also raise it after a failed renewal. This check alone protects nothing, because the
-        lease can end right after it. To be safe, write to a `Cell`, or to a resource that checks the token.
+        If the lock was created with ``on_unsure="raise"``, also raise it after a failed renewal.
+
+        This check alone does not make a write safe, because the lease can end right after it. Write to a resource that
+        checks the lease's fencing token, such as holdfast's own `Cell`.
         """
         state = self.state
         if state == "HELD" or (state == "UNSURE" and self._on_unsure == "pass"):
@@ -269,7 +279,8 @@ async def detach(session: Session, claim_state: ClaimState) -> str:
     engine = session.engine.capabilities
     if engine.ttl_s is not None or engine.tied:
         raise Unsupported(
-            f"on {engine.engine} a lease ends with its client's session: it cannot be handed to another process"
+            f"this lease cannot be handed to another process, because the {engine.engine} engine ties each "
+            "lease to its client's session"
         )
     if type(claim_state) is not ClaimState:
         raise Misuse(

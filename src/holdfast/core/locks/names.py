@@ -1,4 +1,7 @@
-"""The functions that locks decorate, and names that contain their arguments, such as ``invoice:{invoice_id}``."""
+"""Builds a lock's name from the arguments of a call, for locks that are used as function decorators.
+
+For example, the name ``invoice:{invoice_id}`` is filled in with the decorated function's argument ``invoice_id``.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ class CalledFunction(NamedTuple):
 
     @property
     def extra(self) -> str:
-        """The name of the parameter that collects other keyword arguments, such as ``kwargs``."""
+        """The name of the decorated function's ``**kwargs`` parameter, or an empty string if it has none."""
         kinds = {one.kind: name for name, one in self.signature.parameters.items()}
         return kinds.get(inspect.Parameter.VAR_KEYWORD, "")
 
@@ -79,14 +82,16 @@ def call_namer(name: str, function: Callable[..., Any]) -> Callable[..., str] | 
     try:
         fields = [field for _, field, _, _ in string.Formatter().parse(name) if field is not None]
     except ValueError as error:
-        raise Misuse(f"the placeholders in the name {name!r} are not valid: {error}") from None
+        raise Misuse(f"the placeholders in the lock name {name!r} are not valid: {error}") from None
     if not fields:
         return None
     roots = {re.split(r"[.[]", field, maxsplit=1)[0]: field for field in fields}
     called = _function_with(set(roots), function)
     for root, field in roots.items():
         if root not in called.signature.parameters and not (called.extra and root.isidentifier()):
-            raise Misuse(f"the placeholder {{{field}}} in the name {name!r} is not a parameter of {_title(called)}")
+            raise Misuse(
+                f"the placeholder {{{field}}} in the lock name {name!r} is not a parameter of {_title(called)}"
+            )
 
     has_warned = False
 
@@ -109,8 +114,8 @@ def call_namer(name: str, function: Callable[..., Any]) -> Callable[..., str] | 
         if not has_warned and _ADDRESS.search(filled):
             has_warned = True
             log.warning(
-                "the name %r contains the memory address of an object, so other processes get another lock: put an "
-                "attribute into the name, as in {self.id}",
+                "the lock name %r contains the memory address of an object once it is filled in, so each "
+                "process gets a different lock: use a placeholder with a stable value, such as {self.id}",
                 name,
             )
         return filled

@@ -40,23 +40,23 @@ class LockOptions(CommonLockOptions, total=False):
 
     - ``timeout_s``: how long ``with``, ``acquire()`` and a decorated function wait for the lock. None waits for ever.
       If ``on_busy`` is ``skip`` or ``raise``, a decorated function does not wait by default.
-    - ``ttl_s``: the length of the lease in seconds, 15 by default. Other clients wait this long for a holder that died,
-      and a holder that cannot reach the server may keep working for this long.
+    - ``ttl_s``: the length of the lease in seconds, 15 by default. If the holder dies or loses contact with the server,
+      it keeps the lock for up to this long.
     - ``renew``: renew the lease in the background, each time a third of ``ttl_s`` has passed. Without it, the lease
       ends ``ttl_s`` seconds after it was acquired.
     - ``max_hold_s``: end the lease after this time, even if it could be renewed, in case the holder is stuck.
     - ``strategy``: how to wait: `Queue` (the default), `Spin`, `Poll`, `Backoff` or `Adaptive`.
     - ``reentrant``: let the thread or task that holds the lock acquire it again.
     - ``on_busy``: what a decorated function does if the lock is taken: ``wait``, ``skip`` (return None) or ``raise``.
-    - ``on_unsure``: what `Lease.ensure_held` does after a failed renewal: ``pass`` (succeed until the
-      lease expires) or ``raise``.
+    - ``on_unsure``: what `Lease.ensure_held` does after a failed renewal. With ``raise``, it raises at once. With
+      ``pass``, it raises only when the lease has expired.
     - ``cancel_on_lost``: (asyncio and trio) cancel the body of ``async with`` if the lease is lost. True by default.
-    - ``sticky``: (``lock()`` only) keep the lease after a release until another client wants the lock, so that this
-      client can acquire it again without a round trip. All these acquisitions get the same fencing token, so the token
+    - ``sticky``: (``lock()`` only) cache the lease after a release, until another client wants the lock. This client
+      can then acquire it again without a round trip. All these acquisitions get the same fencing token, so the token
       cannot be used for fencing outside holdfast.
     - ``batch_s``: (with ``sticky``) how long this client may go on acquiring the lock once another
       client wants it. 0 by default.
-    - ``payload``: bytes that ``holdfast status --json`` and ``members()`` show beside the holder.
+    - ``payload``: your own bytes, stored with the lease. ``holdfast status --json`` shows them beside the holder.
     """
 
     on_busy: OnBusy
@@ -89,10 +89,10 @@ class LockSpec:
 
     @property
     def other_side(self) -> str:
-        """The key under which the opposite side of a read-write lock is tracked: the write lock for a
-        read lock, and vice versa.
+        """For a read lock, the key of the matching write lock, and vice versa. For other kinds
+        of locks, an empty string.
 
-        It is empty for other kinds of locks.
+        The client uses such keys to look up which locks a thread or task holds.
         """
         if self.turnstile.kind != "rwlock":
             return ""
@@ -157,10 +157,7 @@ def _checked(engine: Capabilities, turnstile: Turnstile, weight: int, options: d
     if isinstance(spec.strategy, type) or not hasattr(spec.strategy, "take"):
         raise Misuse(f"strategy must be Queue(), Adaptive(), Backoff(), Poll() or Spin(), not {shown(spec.strategy)}")
     if spec.sticky and turnstile.kind != "lock":
-        raise Misuse(
-            f"sticky is for lock() only, not for a {turnstile.kind}: with sticky=True the client would keep "
-            f"holding the {turnstile.kind} on the server after you release it, which would block other clients"
-        )
+        raise Misuse(f"the option sticky is for lock() only, not for a {turnstile.kind}; leave out sticky=True")
     batch_s = spec.batch_s
     if batch_s is not None and not (spec.sticky and _is_number(batch_s) and 0 <= batch_s < math.inf):
         raise Misuse(f"batch_s requires sticky=True and must be 0 seconds or more, not {shown(batch_s)}")
@@ -178,9 +175,9 @@ OTHER_NAMES = {
 
 
 def refuse_unknown_options(options: dict[str, Any]) -> None:
-    """Raise TypeError for an unknown option of a lock.
+    """Raise TypeError if ``options`` contains an unknown lock option.
 
-    For an option of other libraries, the message says what to use instead.
+    If the name is one that other lock libraries use, the error suggests holdfast's equivalent.
     """
     known = LockOptions.__annotations__
     for name in options:
@@ -191,7 +188,10 @@ def refuse_unknown_options(options: dict[str, Any]) -> None:
 
 
 def refuse_acquire_options(options: Mapping[str, Any]) -> None:
-    """Raise TypeError for an ``acquire()`` option other than ``timeout_s``, and name a replacement."""
+    """Raise TypeError if ``acquire()`` was given any extra ``options``, since it accepts only ``timeout_s``.
+
+    The error message tells the user what to write instead.
+    """
     for name in options:
         instead = OTHER_NAMES.get(name) or (
             f"hf.lock(name, {name}=…)" if name in LockOptions.__annotations__ else "timeout_s"
@@ -200,9 +200,9 @@ def refuse_acquire_options(options: Mapping[str, Any]) -> None:
 
 
 def ttl_of(engine: Capabilities, ttl_s: float | None) -> float:
-    """Return the length of a lease in seconds, or the default if it is None.
+    """Return the lease length to use, in seconds: ``ttl_s``, or the default if ``ttl_s`` is None.
 
-    Raises `Misuse` if the engine does not support the value.
+    Raises `Misuse` if the backend ``engine`` does not support that length.
     """
     if ttl_s is None:
         return engine.ttl_s or DEFAULT_TTL_S
@@ -227,9 +227,9 @@ def check_timeout(timeout_s: float | None) -> None:
 
 
 def deadline(runtime: Runtime, timeout_s: float | None) -> float:
-    """Return the time at which a call with this timeout has to give up.
+    """Convert a timeout to a deadline, ``timeout_s`` seconds from now.
 
-    Without a timeout, the time is infinite. Raises `Misuse` for a wrong timeout.
+    Return infinity if ``timeout_s`` is None. Raises `Misuse` if it is negative or not a number.
     """
     check_timeout(timeout_s)
     return NEVER_S if timeout_s is None else runtime.now() + timeout_s
@@ -246,8 +246,8 @@ def check_patience(patience_s: float) -> float:
     """
     if not (_is_number(patience_s) and 0 < patience_s < math.inf):
         raise Misuse(
-            "patience_s must be above 0 seconds and finite (how long a failed request is retried), not "
-            f"{shown(patience_s)}"
+            f"patience_s must be above 0 seconds and finite, not {shown(patience_s)}; it sets how long a "
+            "failed request is retried"
         )
     return patience_s
 

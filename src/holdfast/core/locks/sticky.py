@@ -1,10 +1,13 @@
-"""Sticky leases: a client keeps a lease after its release, so that it can acquire the lock again without a round trip.
+"""Implements sticky locks. When the application releases such a lock, the client caches the lease, so the next
+acquisition needs no round trip.
 
-A client keeps one lease for each sticky lock. Its threads or tasks use this lease one at a time, first come, first
-served. Each use has a lease object of its own. If no lease is kept, the first user acquires one from the engine.
+A client caches one lease per lock. Its threads or tasks take turns with that lease, first come, first
+served. Each acquisition still gets its own lease object. If nothing is cached, the next acquisition gets a
+new lease from the server.
 
-When another client wants the lock, the lease is released: at once, or when the use that runs ``batch_s`` seconds later
-has ended. If the lease is lost, the running use ends, and the next one acquires a new lease.
+When another client wants the lock, this client may go on using it for ``batch_s`` seconds, 0 by default. After that, it
+gives the lease back as soon as the current holder has finished. If the lease is lost, the current holder loses the
+lock, and the next one gets a new lease.
 """
 
 from __future__ import annotations
@@ -61,11 +64,11 @@ class StickyLeases:
         return True
 
     async def acquire(self, use: StickyUse, spec: LockSpec, timeout_s: float | None) -> None:
-        """Acquire a sticky lock, that is, one whose lease the client keeps between uses. First wait until no other
-        thread or task of this client is using it.
+        """Acquire the lock ``spec``, reusing the lease that this client cached after its last release if possible.
+
+        The caller first waits for other threads or tasks of this client to release the lock. ``use`` is a new object
+        that will track this acquisition. Raises `AcquireTimeout`, `Unavailable` or `Misuse`.
         """
-        # The lease that the client kept from the last use is reused if possible; otherwise a new one is requested.
-        # Raises `AcquireTimeout`, `Unavailable` or `Misuse`.
         check_timeout(timeout_s)
         deadline = NEVER_S if timeout_s is None else self.now() + timeout_s
         use.life = self.session.new_life()
@@ -81,10 +84,10 @@ class StickyLeases:
             raise
 
     async def try_acquire(self, use: StickyUse, spec: LockSpec) -> bool:
-        """Try to acquire a sticky lock without waiting, and return whether that succeeded. If the client has kept the
-        lease from an earlier use, that lease is reused.
+        """Try to acquire the lock ``spec`` without waiting, and return whether that succeeded.
 
-        ``use`` tracks this acquisition, and ``spec`` describes the lock.
+        If this client cached the lease after its last release, that lease is reused. ``use`` is a new object that
+        will track this acquisition.
         """
         use.life = self.session.new_life()
         try:
@@ -114,9 +117,9 @@ class StickyLeases:
             return False
 
     async def _wait(self, use: StickyUse, spec: LockSpec, deadline: float) -> None:
-        """Wait until the threads or tasks of this client that asked for the lock earlier have released it.
+        """Wait for the caller's turn, behind the other threads or tasks in this client that want the lock ``spec``.
 
-        ``use`` is the caller's attempt to acquire the lock. Raises `AcquireTimeout` if ``deadline`` passes first.
+        ``use`` marks the caller's place in that line. Raises `AcquireTimeout` if ``deadline`` passes first.
         """
         self._report(use, spec, "waiting")
         while not self._is_user(use):
@@ -126,8 +129,8 @@ class StickyLeases:
                 )
 
     def _is_user(self, use: StickyUse) -> bool:
-        # A thread that hands the lease to the next thread wakes it first, and only then sets `user`. It holds the mutex
-        # for both steps, so take the mutex here to avoid reading the old value.
+        # `user` says whose turn it is to hold the lock. The previous holder wakes us just before it updates `user`, all
+        # under the mutex. Without the mutex, we could read the old value.
         with self.session.mutex:
             return use.kept_lease.user is use
 
@@ -215,13 +218,14 @@ class StickyBase(LeaseBase):
 
     @property
     def token(self) -> int:
-        """Raise `Misuse`: a sticky lease is reused for many acquisitions, so it has no fencing token
-        that could tell them apart.
+        """Raise `Misuse`, because a lock with ``sticky=True`` offers no fencing token.
+
+        Such a lock reuses one lease for many acquisitions, so a token could not tell them apart.
         """
         raise Misuse(
-            "a sticky lease has the same token each time this process uses it, so the token cannot protect "
-            "data outside holdfast: use sticky=False if you need a fencing token (data stored with "
-            "Client.cell is protected either way)"
+            "a lock with sticky=True reuses the same token for many acquisitions, so the token cannot "
+            "protect data outside holdfast: use sticky=False if you need a fencing token, or store the data "
+            "with Client.cell()"
         )
 
     @property
@@ -237,16 +241,17 @@ class StickyBase(LeaseBase):
             raise
 
     def _abandon(self, use: StickyUse) -> None:
-        """Finish the acquisition ``use`` in the background, by releasing the lock or cancelling the wait for it. Do
-        nothing if it has already ended.
+        """Clean up in the background after ``use``, a lock acquisition that its caller has abandoned.
+
+        This releases the lock, or stops waiting for it. It does nothing if the acquisition has already ended.
         """
         orphan = self._session.renewer.orphan
         if use.over:
             return
         use.is_ending = True
         if not hasattr(use, "claim_state"):
-            # The caller never got the lock, but its request may still be pending because an interrupt cut the clean-up
-            # short. Cancel the request in the background.
+            # The caller never got the lock, but may still be queued for it, for example after Ctrl-C. Remove it from
+            # the queue in the background.
             orphan(None, functools.partial(use.kept_lease.cancel_use, use))
         elif not use.claim_state.ended:
             orphan(use.claim_state, functools.partial(use.kept_lease.end_use, use))
@@ -255,7 +260,7 @@ class StickyBase(LeaseBase):
         use = self._claim_state
         if use.ended:
             raise LeaseLost(
-                f"the sticky lease on {use.turnstile.address} cannot be used any more, because it was already "
+                f"this lease on {use.turnstile.address} cannot be used any more, because it was already "
                 f"{use.ended}: acquire the lock again"
             )
         return use.claim_state

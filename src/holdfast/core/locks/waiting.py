@@ -1,8 +1,9 @@
 """The strategies with which a client waits for a lock. `Queue` is the default, and the right one for nearly all uses.
 
-Each strategy is a small immutable object, which is given to a lock: ``hf.lock("x", strategy=Backoff())``. The costs in
-the docstrings are orders of magnitude, for processes that contend for one lock on a Redis and hold it for 1 ms.
-docs/measured/waiting.md has exact figures, and ``holdfast bench waiting`` measures them on your machine.
+Each strategy is a small immutable object that is passed to a lock: ``hf.lock("x", strategy=Backoff())``.
+
+The docstrings below give rough costs. They assume processes that compete for one lock on a Redis server and hold it for
+1 ms each. docs/measured/waiting.md has exact figures, and ``holdfast bench waiting`` measures them on your machine.
 """
 
 from __future__ import annotations
@@ -35,14 +36,15 @@ class Strategy(Protocol):
 class Queue:
     """A way to wait for a lock: sleep in a first-come, first-served queue.
 
-    Cost: each time that the lock passes to the next client, two commands, one wake-up and 0.4 ms of processor time,
-    however many wait. While waiting, a client sends one renewal in each third of the lease's length, and uses 0.01 % of
-    a core.
+    Passing the lock to the next client costs two server commands, one wake-up and 0.4 ms of processor time. That
+    cost does not depend on the length of the queue. A waiting client renews its place three times per lease TTL,
+    and uses 0.01 % of a core.
     """
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
         if deadline <= session.runtime.now():
-            # With ``timeout_s=0`` the client would have to leave the queue at once, so it does not join.
+            # There is no time to wait, as with `timeout_s=0`. Try once to get the lock, without joining
+            # its queue of waiting clients.
             if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is State.ADMITTED:
                 return
             raise _timeout(claim_state)
@@ -51,19 +53,20 @@ class Queue:
         listened = session.listening
         status = await session.enter(claim_state, nowait=False, give_up_at=deadline)
         if status.state is not State.ADMITTED and (await session.listen(deadline) or not listened):
-            # This client has only just subscribed to notifications, so it may have missed the one that grants the lock.
-            # Ask the server for the current status.
+            # If the client was not yet listening for notifications when it joined the queue, it may have missed "lock
+            # granted". Ask the server for the current status.
             status = await session.renew_one(claim_state, deadline)
-        # `trusts` says whether to believe a "lock granted" notification without asking the server. After a request that
-        # got no reply, such a notification may be meant for an earlier, expired queue entry with the same id.
+        # `trusts` says whether to believe a "lock granted" notification without asking the server. A request that got
+        # no reply is resent with the same id, and so may have joined the queue twice. The notification could then be
+        # about the first entry, which has expired.
         trusts = not claim_state.unknown
         while status.state is not State.ADMITTED:
             if status.state is not State.WAITING:
                 # This client is no longer in the lock's queue, so join it again. Either its entry expired during a long
                 # pause, or the server lost its data.
                 status = await session.enter(claim_state, nowait=False, give_up_at=deadline)
-                # From now on, confirm each "lock granted" notification with the server, because it could be a delayed
-                # one for this client's previous place in the queue.
+                # A "lock granted" notification for the old queue entry may still arrive. So from now on, confirm each
+                # notification with the server.
                 trusts = False
                 continue
             signal = await session.runtime.wait_signal(claim_state.mailbox, deadline)
@@ -99,9 +102,9 @@ class Spin:
 
     On an idle machine, this notices a free lock soonest.
 
-    Cost: each waiting client uses up to one core and sends thousands of commands a second, which delay the holder's
-    release. Each time that the lock passes to another client takes tens of commands and 2 to 5 ms of processor time.
-    Some clients wait ten times as long as others.
+    Each waiting client uses up to one core and sends thousands of commands a second, which delay the holder's
+    release. Passing the lock to another client costs tens of commands and 2 to 5 ms of processor time. Some clients
+    wait ten times as long as others.
     """
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
@@ -125,7 +128,8 @@ class Poll:
     def __post_init__(self) -> None:
         if not self.interval_s > 0:
             raise Misuse(
-                f"interval_s must be above 0 seconds, not {shown(self.interval_s)}; Spin() tries without a pause"
+                f"interval_s must be above 0 seconds, not {shown(self.interval_s)}; to retry the lock without "
+                "a pause, use Spin() instead of Poll()"
             )
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
@@ -137,14 +141,13 @@ class Poll:
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """A way to wait for a lock: growing random pauses (backoff with full jitter).
+    """A way to wait for a lock: retry after random pauses that grow (exponential backoff with full jitter).
 
-    The upper limit of the pauses doubles from ``first_s`` to ``most_s`` seconds.
+    The upper limit of a pause starts at ``first_s`` seconds, and doubles until it reaches ``most_s``.
 
-    Cost: a waiting client uses half as much processor time as with `Poll`. The lock passes from one client to another
-    more often than with `Poll`, but only a tenth as often as with `Queue`. The longer a client has waited, the longer
-    are its pauses, and the more often others get the lock before it. So waiting times differ more than with any other
-    strategy.
+    A waiting client uses half as much processor time as with `Poll`. The lock's throughput is better than with `Poll`,
+    but only a tenth of that with `Queue`. This is the least fair strategy: a client that has waited long makes long
+    pauses, so newer clients overtake it.
     """
 
     first_s: float = 0.005
@@ -153,8 +156,8 @@ class Backoff:
     def __post_init__(self) -> None:
         if not 0 < self.first_s <= self.most_s:
             raise Misuse(
-                "first_s must be above 0 and no greater than most_s (they limit the first and the longest "
-                f"pause of the backoff), not first_s={self.first_s!r}, most_s={self.most_s!r}"
+                f"first_s must be above 0 and no greater than most_s, not first_s={self.first_s!r}, "
+                f"most_s={self.most_s!r}; the backoff's pauses grow from first_s to most_s seconds"
             )
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
@@ -166,15 +169,14 @@ class Backoff:
 
 @dataclass(frozen=True, slots=True)
 class Adaptive:
-    """A strategy for waiting for a lock: try a few times in quick succession, and then join the
-    lock's queue as `Queue` does.
+    """A way to wait for a lock: try a few times in quick succession, and then join the lock's queue as `Queue` does.
 
-    This saves time if the holder is about to release the lock. The client makes up to ``most_asks`` attempts within
-    ``spin_s`` seconds. Meanwhile it is not in the queue, so a later client may overtake it.
+    The client makes up to ``most_asks`` attempts within ``spin_s`` seconds. Meanwhile it is not in the queue, so a
+    later client may overtake it.
 
-    Each failed attempt costs one server command on top of the cost of `Queue`. If other clients are always waiting, the
-    total is four commands each time the lock changes hands. If the lock is held for less than a round trip and is
-    rarely contended, the client avoids having to sleep and be woken.
+    This helps if the lock is rarely contended and is held for less than a round trip: the client avoids sleeping and
+    being woken. But each failed attempt costs one extra server command. Under constant contention, an acquisition costs
+    four commands, compared with two for `Queue`.
     """
 
     spin_s: float = 0.001

@@ -1,1 +1,1 @@
-"""Partitions that the members of a group share among themselves."""
+"""Splits a workload into numbered partitions, and divides them among the processes that are alive."""

@@ -1,9 +1,11 @@
-"""Make a new assignment of the partitions when the members have changed. Any member can do it, under a lock.
+"""Reassigns the partitions of a workload when a process joins or leaves the group that shares them.
 
-So there is no coordinator that could fail. The most senior member acts as soon as the members have changed. If it does
-not, the next one acts a little later, and so on. The assignment is stored in a cell under the lock's token, so that a
-member that was paused meanwhile cannot overwrite a newer one. All members get a notification when the lock is
-released, and read the cell then. `intervals` says which member acts and reads when.
+Any process in the group can do this while it holds a lock, so there is no coordinator that could fail. The
+process that joined first acts at once. If it does not, the second acts a little later, and so on. The module
+`intervals` defines these delays.
+
+The new assignment is written with the lock's fencing token, so a process that was paused cannot overwrite a newer one.
+Releasing the lock notifies all processes, which then read the new assignment.
 """
 
 from __future__ import annotations
@@ -72,8 +74,8 @@ async def owners(session: Session, group: Turnstile, timeout_s: float | None) ->
 class Assigner(PartitionObserver):
     """Assigns partitions to processes whenever one of them joins or leaves."""
 
-    # Every process that shares the partitions runs an `Assigner`. They act in order of seniority: each one makes a new
-    # assignment only if no process that joined earlier has done so.
+    # Every process that shares the partitions runs an `Assigner`. After a change, the oldest process acts first. Each
+    # younger one waits a little longer, and acts only if the partitions have still not been reassigned.
 
     def __init__(self, session: Session, group: Turnstile, ttl_s: float, mailbox: Mailbox) -> None:
         super().__init__(session, group, mailbox)
@@ -81,10 +83,10 @@ class Assigner(PartitionObserver):
         self._ttl_s = ttl_s if engine.ttl_s is not None else max(engine.min_ttl_s, min(ttl_s, LOCK_TTL_S))
 
     def act_at(self) -> float:
-        """Return the time at which this process should next reassign the partitions among the processes, or check on
-        partitions that are changing owner.
+        """Return the time at which to call `act` next, either to reassign partitions or to check that moved
+        partitions have a new owner.
 
-        By that time, another process may already have done so.
+        If another process reassigns the partitions first, there may be nothing left to do by then.
         """
         return min(self._make_at(), self.transfers.check_at if self._outdated_since == NEVER_S else NEVER_S)
 
@@ -93,14 +95,14 @@ class Assigner(PartitionObserver):
 
     def _due_at(self) -> float:
         if self._outdated_since < NEVER_S:
-            if self._is_deserted:
-                # No partition has an owner at the moment. A new assignment is therefore due at once, without the usual
-                # wait for more processes to join.
+            if self._has_no_live_owner:
+                # No live process owns any partition, so no work is being done. Assign the partitions now, without the
+                # usual wait for more processes to join.
                 return self._outdated_since
             return max(self._outdated_since, min(self._quiet_at, self._outdated_since + QUIET_MOST_S))
         if self._epoch != self.known.epoch:
-            # This process has read only its own part of the latest assignment of partitions. It would need the whole
-            # assignment to reassign the partitions of absent processes, so it schedules nothing.
+            # This process knows only its own partitions, not the latest owners of the others. So it cannot tell when an
+            # absent process's partitions must be reassigned.
             return NEVER_S
         return min((self._away_since[worker.name] + worker.grace_s for worker in self.known.away()), default=NEVER_S)
 
@@ -111,8 +113,8 @@ class Assigner(PartitionObserver):
         now = self._session.runtime.now()
         if self._make_at() <= now:
             if not self._is_fresh:
-                # The cached list of the group's processes may be outdated. Reloading it takes time, so do that now
-                # rather than while holding the lock that guards the reassignment of partitions.
+                # The cached member list may be outdated. Refresh it before taking the lock below, so that the
+                # lock is held only briefly.
                 self._list_at = 0.0
                 await self.look()
                 if self._make_at() > self._session.runtime.now():
@@ -134,8 +136,10 @@ class Assigner(PartitionObserver):
         await self._assign(claim_state, change, why)
 
     async def store_loads(self, loads: Mapping[int, float | None]) -> None:
-        """Save the reported ``loads`` (how much work each partition causes) in the stored assignment of partitions to
-        processes. No partition changes its owner, and the assignment's version (epoch) and history stay the same.
+        """Save ``loads``, which says how much work each partition causes, on the server.
+
+        The loads are stored in the same record as the partitions' owners. The owners, the record's version number
+        (``epoch``) and its history do not change.
         """
         session = self._session
         claim_state = session.new_claim_state(self._lock, 1, self._ttl_s)
@@ -180,11 +184,10 @@ class Assigner(PartitionObserver):
                 await session.release(claim_state)
 
     async def _write(self, opening: cells.CellOpening, assignment: Assignment) -> bool:
-        """Save ``assignment``, which says which process owns each partition, on the server. ``opening`` is
-        the handle for writing it.
+        """Save ``assignment``, which says which process owns each partition, on the server.
 
-        In a large group, also save a separate list of partitions for each process, so that most of them need not read
-        the whole assignment. Return whether these lists were saved.
+        ``opening`` is the write handle that `open_cell` returned. In a large group, each process's partitions are also
+        saved separately, so that a process can read just its own. Return whether that was done.
         """
         has_shares = sum(bool(worker.id) for worker in assignment.workers) > intervals.WATCHERS
         changes = stored_shares.written(assignment, opening.version + 1) if has_shares else []
@@ -202,7 +205,8 @@ class Assigner(PartitionObserver):
         ]
         if lost:
             log.warning(
-                "some partitions of %s have no owner, since every member has declined them: %s (last change: %s)",
+                "some partitions of %s have no owner, since every member process has refused them with "
+                "decline(): %s (reason for the last reassignment: %s)",
                 self._group.name,
                 _listed(lost),
                 after.history[-1].why,
@@ -248,10 +252,11 @@ class Assigner(PartitionObserver):
 
 
 async def rebalance(session: Session, turnstile: Turnstile, ttl_s: float) -> Assignment:
-    """Redistribute all partitions among the processes that are currently in the group, and return the new assignment.
+    """Redistribute all partitions among the processes that are now in the group ``turnstile``, and
+    return the new assignment.
 
-    Processes that have left lose the partitions that were reserved for their return, and partitions that a process has
-    declined may be assigned to it again.
+    This clears two kinds of restriction. Partitions are no longer held back for a process that has left but might
+    restart. And a process may again get partitions that it had refused with `decline`.
     """
 
     def reset(known: Assignment) -> Assignment:
@@ -269,10 +274,11 @@ async def prefer(
     change: Callable[[Preference], Preference],
     why: str,
 ) -> Assignment:
-    """Change a process's preference about which partitions it gets, and reassign the group's partitions accordingly.
+    """Change which or how many partitions one process wants, and reassign the partitions accordingly.
 
-    A preference consists of the process's weight and the partitions that it declines. ``change`` takes the old
-    preference and returns the new one. ``last`` serves as the old preference if none is stored for the process.
+    ``turnstile`` identifies the group of processes that share the partitions. ``change`` takes the process's old
+    `Preference` and returns the new one. ``last`` serves as the old one if the server has none stored. ``ttl_s`` limits
+    the lease on the lock that is held meanwhile. ``why`` is a reason, recorded in the history of reassignments.
     """
 
     def preferring(known: Assignment) -> Assignment:

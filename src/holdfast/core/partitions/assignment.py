@@ -1,10 +1,13 @@
-"""The assignment of partitions to members: exact shares by weight, changed by the fewest moves. Does no I/O.
+"""Defines `Assignment`, which says which process should own each partition of a workload. This module does no I/O.
 
-An assignment by hashing would need no stored state, but its shares are even only on average: with 100 partitions for
-each member they differ by about 10 %. Evening them out would move partitions between members that stay. So the
-assignment is stored in a cell, and each new one is made from the last. A member's share follows from its weight,
-rounded up or down. A partition keeps its owner unless that member is gone or has more than its share. Once
-members report the loads of their partitions, `balance` divides the load instead of the number of partitions.
+Each process gets a number of partitions in proportion to its weight, rounded up or down. Each new assignment is derived
+from the previous one, and moves as few partitions as possible. A partition keeps its owner unless that process is gone
+or has more than its share. Once processes report how much work each partition causes, `balance` divides that work
+instead of the number of partitions.
+
+This design has to store the assignment on the server. Hashing would need no stored state, but it is even only on
+average: with 100 partitions per process, the shares differ by about 10 %. Evening them out would move partitions
+between processes that have neither joined nor left.
 """
 
 from __future__ import annotations
@@ -35,12 +38,15 @@ UNREPORTED = -1.0
 
 @dataclass(frozen=True, slots=True)
 class Assignment:
-    """A mapping from partitions to the processes that should own them.
+    """A mapping from the partitions of a workload to the processes that should own them.
 
-    ``places`` has one number for each partition: the index of its owner in ``workers``, or `NOBODY`. ``epoch`` is a
-    version number, which rises with each new assignment. ``history`` lists the most recent changes. ``preferences`` has
-    the weight that each current process has asked for, and the partitions that it has declined. ``loads`` has the
-    reported load of each partition or None, and is empty if no load was reported.
+    - ``workers`` lists the processes.
+    - ``places`` gives the owner of each partition, as an index into ``workers``, or `NOBODY`.
+    - ``epoch`` is a version number, which rises with each new assignment.
+    - ``history`` lists the most recent changes.
+    - ``preferences`` says how large a share each current process has asked for, and which partitions it refuses.
+    - ``loads`` says how much work each partition causes, with None where that is unknown. It is empty if
+      no load was ever reported.
     """
 
     places: tuple[int, ...]
@@ -56,7 +62,7 @@ class Assignment:
         return Assignment((NOBODY,) * count)
 
     def of(self, member_id: str) -> set[int]:
-        """Return the partitions that a process should own."""
+        """Return the numbers of the partitions that this assignment gives to the process ``member_id``."""
         for index, worker in enumerate(self.workers):
             if worker.id == member_id:
                 return {partition for partition, place in enumerate(self.places) if place == index}
@@ -93,8 +99,8 @@ class Assignment:
         ]
 
     def preference(self, member_id: str) -> Preference:
-        """Return the preference of the process ``member_id``: the weight that it has requested, and the partitions
-        that it does not want to own.
+        """Return what the process ``member_id`` has asked for: the relative size of its share of the partitions, and
+        which partitions it refuses.
         """
         return self.stored_preference(member_id) or Preference(member_id)
 
@@ -105,11 +111,9 @@ class Assignment:
         return next((one for one in self.preferences if one.member == member_id), None)
 
     def preferring(self, preference: Preference) -> Assignment:
-        """Return a copy of this assignment of partitions to processes, with ``preference`` added. No
-        partition changes its owner.
+        """Return a copy of this assignment in which ``preference`` replaces the earlier preference of the same process.
 
-        ``preference`` says how many or which partitions one process wants, and replaces that
-        process's earlier preference.
+        A preference says how many or which partitions a process wants. No partition changes its owner yet.
         """
         others = (one for one in self.preferences if one.member != preference.member)
         return replace(self, preferences=(*others, preference))
@@ -144,11 +148,10 @@ class Assignment:
         return bool(self.renewed(present, [worker.name for worker in self.away()]).moved(self))
 
     def renewed(self, present: Sequence[Worker], may_return: Sequence[str] = ()) -> Assignment:
-        """Return a new version of this assignment that redistributes the partitions among ``present``, the processes
-        that are now in the group.
+        """Redistribute the partitions among the ``present`` processes, and return the result as a new `Assignment`.
+
+        ``may_return`` names processes that have left but may come back. Their partitions stay reserved for them.
         """
-        # `may_return` names processes that have left the group but may come back. Their
-        # partitions stay reserved for them.
         present_names = {worker.name for worker in present}
         waiting = [
             worker._replace(id="")

@@ -1,8 +1,10 @@
-"""Dividing partitions among members by their reported loads, with few moves. Does no I/O.
+"""Divides partitions among processes according to how much work each partition causes, moving as few as possible.
 
-A member's *level* is the load of its partitions divided by its weight. A partition moves only to a member whose level
-stays below the one that the giver had. So no move raises the highest level, and the moves come to an end. Partitions
-are never swapped: that would be two moves for a gain smaller than either partition.
+A process's *level* is the total load of its partitions divided by its weight. A partition moves from A to B only if B's
+level after the move is below A's level before it. So no move raises the highest level, and the algorithm terminates.
+
+Two partitions are never swapped. A swap costs two moves, but shifts only the difference between their
+loads. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -31,11 +33,17 @@ def balance(
     refusals: Refusals,
     loads: Sequence[float | None],
 ) -> list[int]:
-    """Assign partitions to ``workers`` so that each worker's load is proportional to its weight, while moving few
-    partitions. Return the new owner of each partition, as an index into ``workers``.
+    """Assign partitions to ``workers`` so that each worker's load is proportional to its weight,
+    while moving few partitions.
+
+    Return the new owner of each partition, as an index into ``workers``. A worker that is temporarily absent keeps its
+    partitions, but gets no new ones.
+
+    - ``current`` gives the present owner of each partition, in the same form as the result.
+    - ``former_zones`` gives each partition's last availability zone, where it stays if possible.
+    - ``refusals`` maps a partition to the workers that must not get it.
+    - ``loads`` gives each partition's load, or None where it is unknown. At least one load must be above 0.
     """
-    # `loads` has the load of each partition, or None where it is unknown; at least one load is above 0. See `share_out`
-    # for the other arguments. A worker that is temporarily absent keeps its partitions, but gets no new ones.
     sizes = counted(loads)
     places = [NOBODY if place in refusals.get(at, ()) else place for at, place in enumerate(current)]
     fleet = _Fleet(places, sizes, workers, refusals)
@@ -57,10 +65,10 @@ def counted(loads: Sequence[float | None]) -> list[float]:
 
 
 class _Fleet:
-    """The live workers and their partitions, while partitions are moved between them to balance their load.
+    """The working state of the load balancer: which live worker has which partitions, and how busy each worker is.
 
-    A worker's level is the total load of its partitions divided by its weight. ``places`` lists the owner of each
-    partition, and is modified in place.
+    The constructor takes ``places``, a list with the owner of each partition. Moving a partition
+    updates that list in place.
     """
 
     def __init__(
@@ -124,11 +132,11 @@ class _Fleet:
                     done.add(giver)
 
     def _best_move(self, giver: int, margin: float) -> tuple[int, int] | None:
-        """Choose a partition to move away from the worker ``giver``, and the least busy worker that can take it. Return
-        ``(partition, taker)``, or None if no move helps.
+        """Choose a partition to move away from the worker ``giver``, and the least busy worker that can take it.
 
-        A worker's level is its load divided by its weight. A move is allowed only if the taker's new level, multiplied
-        by ``margin``, is below the giver's current level.
+        Return ``(partition, taker)``, or None if no move helps. After the move, the taker must be less
+        busy than the giver was before, by a factor of more than ``margin``. How busy a worker is means its
+        load divided by its weight.
         """
         owned, level, weight = self._owned[giver], self._levels[giver], self._weights[giver]
         limit = level / margin
@@ -140,7 +148,7 @@ class _Fleet:
             if not owned or owned[0][0] >= (limit - taker_level) * self._most_weight:
                 break
             room = (limit - taker_level) * self._weights[taker]
-            # Moving the load `ideal` would leave both workers equally busy for their weights.
+            # `ideal` is the amount of load to move so that both workers end up with the same load per unit of weight.
             ideal = (level - taker_level) / (1 / weight + 1 / self._weights[taker])
             middle, end = bisect_left(owned, (min(ideal, room),)), bisect_left(owned, (room,))
             options: list[tuple[float, int]] = []

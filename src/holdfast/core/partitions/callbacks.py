@@ -1,7 +1,8 @@
-"""Tell the user of a member which partitions it gains and loses, by callbacks or as a stream of events.
+"""Tells the application when its process gains or loses a partition of a shared workload, by
+callbacks or as a stream of events.
 
-A partition is handed to its next owner only after the user has finished with it: once ``on_revoked`` has returned, or
-the reader of the stream has asked for the next event.
+A partition goes to its next owner only after the application has finished with it. With callbacks, that is when
+``on_revoked`` returns. With a stream, it is when the application asks for the next event.
 """
 
 from __future__ import annotations
@@ -32,9 +33,9 @@ SLOW_S = 1.0
 
 
 class PartitionEvent(NamedTuple, Generic[L]):
-    """Reports that this process has gained a partition (ASSIGNED) or must give it up (REVOKED).
+    """An event that says that this process has gained a partition (ASSIGNED) or must stop working on it (REVOKED).
 
-    REVOKED also reports that the lease of a partition was lost.
+    A partition is revoked either because it moves to another process, or because its lease was lost.
     """
 
     kind: Literal["ASSIGNED", "REVOKED"]
@@ -48,8 +49,8 @@ class HeldPartition(Generic[L]):
     it over, working on it, or giving it up.
     """
 
-    # `phase` is `assigning` until the application has handled the notification that it gained the partition. It is then
-    # `owned`, and becomes `leaving` when the partition has to be given up.
+    # `phase` starts as "assigning", while the application is being told about its new partition. It then becomes
+    # "owned", and finally "leaving" when the partition must be given up.
 
     partition: int
     claim_state: ClaimState
@@ -88,8 +89,10 @@ class PartitionCallbacks(Generic[L]):
         self._closed = False
 
     def notify(self, held: HeldPartition[L]) -> None:
-        """Tell the application, by callback or event stream, that this process has gained the partition
-        ``held`` or has to give it up.
+        """Tell the application that this process has gained a partition or must give it up.
+
+        ``held`` describes the partition, and ``held.phase`` says which of the two applies. The application receives
+        either a callback or an event, depending on how it subscribed.
         """
         if self._stream is not None:
             kind: Literal["ASSIGNED", "REVOKED"] = "REVOKED" if held.phase == "leaving" else "ASSIGNED"
@@ -102,9 +105,7 @@ class PartitionCallbacks(Generic[L]):
             self._start_callbacks()
 
     def take_finished(self) -> list[HeldPartition[L]]:
-        """Return the partitions for which the application has finished handling a "gained" or "lost" event. Only events
-        that were finished since the previous call of this method are included.
-        """
+        """Return the partitions whose gain or loss the application has finished handling since the last call."""
         # An event counts as handled once its callback has returned. If the application iterates over the events
         # instead, an event counts as handled when the application asks for the next one.
         if self._reader_left and self._stream is not None:
@@ -123,8 +124,9 @@ class PartitionCallbacks(Generic[L]):
 
     @property
     def check_at(self) -> float:
-        # Return the next time at which a queued callback may be able to start. A callback that has run for `SLOW_S`
-        # seconds stops counting towards the concurrency limit, so this is when the oldest running one reaches that age.
+        # Return when the next queued callback could start. Only a few callbacks may run at once, but one
+        # that has run for `SLOW_S` seconds no longer counts. So a slot opens `SLOW_S` seconds after the
+        # oldest running callback started.
         return next(iter(self._running.values())) + SLOW_S if self._waiting and self._running else NEVER_S
 
     def forget(self, held: HeldPartition[L]) -> None:
@@ -133,12 +135,15 @@ class PartitionCallbacks(Generic[L]):
             self._waiting.remove(held)
 
     def leave(self) -> None:
-        # Record whether the caller is the thread or task that iterates over the partition events. Normally a partition
-        # is given up only once that iterator asks for its next event, which it will never do after calling `leave`.
+        # Normally, a partition is released only when the application's loop over the events asks for the next event. If
+        # `leave` is called from inside that loop, waiting for the loop would block. Detect that case, so that all
+        # pending events count as handled.
         self._reader_left = self._reader is self._runtime.local_values()
 
     def close(self) -> None:
-        """End the user's stream of partition events, because this process will gain or lose no more partitions."""
+        """End the application's loop over partition events, because this process has left and
+        there will be no more events.
+        """
         self._closed = True
         self._stream_mailbox.post(Signal(model.NUDGE))
 
@@ -161,7 +166,7 @@ class PartitionCallbacks(Generic[L]):
         except Exception:
             callback = "on_assigned" if held.phase == "assigning" else "on_revoked"
             log.exception(
-                "the callback %s of partitions %s raised an error for partition %d",
+                "the callback %s for the partition set %s raised an error for partition %d",
                 callback,
                 self._name,
                 held.partition,
@@ -186,10 +191,10 @@ class PartitionCallbacks(Generic[L]):
         return began
 
     async def read(self, until: float) -> PartitionEvent[L] | None:
-        """Wait until this process gains or loses a partition, and return the event; None if closed or
-        at the deadline ``until``.
+        """Wait until this process gains or loses a partition, and return that event.
 
-        Each call also acknowledges that the caller has finished handling the previous event.
+        Return None if the event stream has been closed, or if the deadline ``until`` passes. Each call also confirms
+        that the caller has finished handling the previous event.
         """
         assert self._stream is not None
         self._reader = self._runtime.local_values()

@@ -1,4 +1,7 @@
-"""Dividing partitions among members: exact shares by weight, with the fewest moves. Does no I/O."""
+"""Divides the partitions of a workload among processes, in proportion to each process's weight.
+
+As few partitions as possible change their owner. This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -18,16 +21,16 @@ def share_out(
 ) -> list[int]:
     """Divide partitions among ``workers`` in proportion to their weights, and return the new owner of each partition.
 
-    As few partitions as possible are taken away from their ``current`` owners.
+    An owner is an index into ``workers``, or `NOBODY`. As few partitions as possible change their owner.
+
+    - ``current`` gives the present owner of each partition.
+    - ``former_zones`` gives each partition's last availability zone. A partition that moves stays there if possible.
+    - ``refusals`` maps a partition to the workers that must not get it. If that is all live workers, it gets no owner.
     """
-    # `current` has the current owner of each partition: an index into `workers`, or `NOBODY`. The result has the
-    # same form. `former_zones` has the zone of each partition's former owner. A partition that moves stays in
-    # that zone if possible. `refusals` maps a partition to the workers that refuse it. If all live workers
-    # refuse it, it gets no owner.
     places = _divide(current, former_zones, workers, refusals or {})
-    # A worker can end up with more than its share because others refuse some partitions. The next rebalancing
-    # would then round the shares differently and move partitions again. To avoid that, repeat the division now
-    # until the result is stable.
+    # Refused partitions can leave a worker with more than its share. Shares are rounded in favour of workers that
+    # already own more, so dividing again could move further partitions. Repeat now until nothing moves, so that the
+    # next rebalancing does not move them.
     for _ in range(MOST_REPEATS if refusals else 0):
         before, places = places, _divide(places, former_zones, workers, refusals or {})
         if places == before:
@@ -76,13 +79,14 @@ def _divide(
 def _place_refused(
     partition: int, places: list[int], free: list[int], present: Sequence[int], refusals: Refusals
 ) -> None:
-    """Find an owner for a partition that some processes have refused, among the ``present`` processes that have not.
+    """Choose an owner for ``partition``, which some processes are unwilling to take.
 
-    ``refusals`` maps partitions to the processes that refuse them. ``places`` has the owner of each partition, and
-    ``free`` says how many more partitions each process should get. Both are updated in place.
+    ``present`` lists the live processes. ``refusals`` maps a partition to the processes that will not take it.
+    ``places`` gives the owner of each partition, and ``free`` says how many more partitions each process should get.
+    This function updates ``places`` and ``free``.
     """
-    # It may be that every process willing to take this partition already has its full share. One of them then takes it
-    # anyway, and passes one of its other partitions on to a process that has room.
+    # Prefer the willing process that needs the most additional partitions. If no willing process needs any, one takes
+    # this partition anyway. In exchange, it passes another partition to a process that has too few.
     able = [number for number in present if number not in refusals[partition]]
     heir = max(able, key=free.__getitem__)
     places[partition] = heir
@@ -102,9 +106,9 @@ def _place_refused(
 def _shares(total: int, owned: Sequence[int], workers: Sequence[Worker]) -> list[int]:
     """Divide ``total`` partitions among ``workers`` in proportion to their weights, and
     return how many each should own.
+
+    ``owned`` says how many each worker owns now. A worker that is temporarily absent gets no additional ones.
     """
-    # `owned` lists how many partitions each worker owns now. A worker that has temporarily left the
-    # group gets no additional ones.
     shares = [0] * len(workers)
     sharing = list(range(len(workers)))
     while True:

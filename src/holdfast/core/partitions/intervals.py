@@ -1,8 +1,11 @@
-"""How often members of a set of partitions list each other and read the assignment. Does no I/O.
+"""Timing rules for processes that share the partitions of a workload. They say when each process fetches the member
+list, and when it reads who owns which partition.
 
-A change of the membership is reported to every member. If each of them then listed all members, the cost of one change
-would grow with the square of their number. So only the two most senior members list them at once. The others wait for
-the new assignment, and list the members one after another if none comes.
+Every process is notified when one joins or leaves. If each then fetched the whole member list, the cost would grow with
+the square of their number. So only the two oldest processes fetch it immediately. The others wait for the partitions to
+be reassigned. If that does not happen, they fetch the list too, one after another.
+
+This module does no I/O.
 """
 
 from __future__ import annotations
@@ -49,8 +52,7 @@ def act_delay_s(rank: int) -> float:
 
     ``rank`` is its position in the order of joining. Processes that joined earlier wait less, so they get to act first.
     """
-    # `rank` is the process's position in the order of joining the group. The most senior process,
-    # which joined first, has rank 0.
+    # The first process to join has rank 0, and does not wait.
     return RANK_S * min(rank, RANKS) + JUNIOR_S * max(0, rank - RANKS)
 
 

@@ -1,4 +1,9 @@
-"""The loads that one member reports for its partitions. They are stored in the assignment, and outlast the member."""
+"""Saves the application's reports of how much work each partition causes, so that the work can
+be balanced among processes.
+
+The figures are stored on the server together with the partitions' owners. They remain there after the
+reporting process has left.
+"""
 
 from __future__ import annotations
 
@@ -24,10 +29,13 @@ different times, so a load that rises everywhere looks uneven until each of them
 
 
 class LoadReporter:
-    """A collector of the load figures that the application reports for this process's partitions. It saves them on the
-    server regularly, and triggers a rebalancing if the load stays uneven among the processes.
+    """A buffer for the application's reports of how much work each of this process's partitions causes.
 
-    The caller must call `check` at the time ``due_at``. This object calls ``wake`` to request an earlier check.
+    It saves the reports on the server regularly. If some processes stay busier than others, it has
+    the partitions rebalanced.
+
+    It has no timer of its own: its owner must call `check` at the time in the attribute ``due_at``. To request an
+    earlier check, it calls the constructor's ``wake`` callback.
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, assigner: Assigner, wake: Callable[[], None]) -> None:
@@ -43,17 +51,24 @@ class LoadReporter:
         self._uneven_checks = 0
 
     def report(self, partition: int, claim_state: ClaimState, load: float | None) -> None:
-        """Record the ``load`` that the application reports for a partition, to be stored on the server later. In the
-        blocking API, this runs in the application's own thread.
+        """Note how much work ``partition`` causes, to be saved on the server later.
+
+        ``load`` is the application's figure, or None to clear it. ``claim_state`` is this process's lease on
+        the partition. With the blocking API, the application's thread calls this method, possibly while
+        `check` runs in the background.
         """
         if load is not None and not (isinstance(load, int | float) and 0 <= load <= MAX_LOAD):  # pyright: ignore[reportUnnecessaryIsInstance]
-            raise Misuse(f"load must be a number from 0 to {MAX_LOAD:g}, or None to forget it, not {shown(load)}")
+            raise Misuse(
+                f"a partition's load must be a number from 0 to {MAX_LOAD:g}, not {shown(load)}; pass None to "
+                "clear the load that was reported earlier"
+            )
         engine = self._session.engine.capabilities
         most = engine.max_value_bytes * 3 // 4 // BYTES_PER_PARTITION  # leave a quarter for other data
         if self._turnstile.capacity > most:
             raise Unsupported(
-                f"the {engine.engine} engine can store the loads of at most {most} partitions, and "
-                f"{self._turnstile.name!r} has {self._turnstile.capacity}; use fewer partitions or another engine"
+                f"cannot report a partition's load for balancing: the {engine.engine} engine can store the "
+                f"loads of at most {most} partitions, and {self._turnstile.name!r} has "
+                f"{self._turnstile.capacity}; use fewer partitions or another engine"
             )
         is_first = claim_state not in self._reports
         self._reports[claim_state] = partition, load
@@ -61,10 +76,10 @@ class LoadReporter:
             self._wake()
 
     async def check(self) -> None:
-        """Save the loads that this process has reported for its partitions, if a save is due and they have changed.
+        """Save the application's latest figures for how much work each partition causes, if a save is due
+        and the figures have changed.
 
-        If the load stays unevenly spread over the group's processes for several checks in a
-        row, reassign the partitions.
+        If the work stays unevenly spread over the processes for several checks in a row, reassign the partitions.
         """
         now, assigner = self._session.runtime.now(), self._assigner
         if self.due_at == NEVER_S and self._reports:
@@ -79,8 +94,8 @@ class LoadReporter:
             return
         self._plan(now)
         loads = dict(reports.values())
-        # Always store the first load report for a newly acquired partition, even if it looks unchanged. This process
-        # may not have read the load that the partition's previous owner stored.
+        # Always save the first figure for a newly acquired partition, even if it looks unchanged. Our copy of the
+        # stored figures may be outdated, because the previous owner may have saved a different one.
         if self._uneven_checks or reports.keys() - self._stored or self._has_changed(loads):
             await assigner.store_loads(loads)
             self._stored = set(reports)
@@ -93,10 +108,11 @@ class LoadReporter:
         self.due_at = now + intervals.report_s(len(self._assigner.known.workers))
 
     def _has_changed(self, loads: Mapping[int, float | None]) -> bool:
-        """Return whether ``loads``, the reported load of each partition, differ enough from the
-        stored loads to be saved again.
+        """Return whether the newly reported ``loads`` of partitions differ enough from the
+        stored ones to be worth saving.
 
-        The stored loads can also go missing, because an older release of holdfast may drop them.
+        The result is also True if a reported load is missing on the server. An older version of
+        holdfast may have dropped it.
         """
         pairs = [(load, self._assigner.known.load_of(partition)) for partition, load in loads.items()]
         if any((new is None) != (old is None) for new, old in pairs):

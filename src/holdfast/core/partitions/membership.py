@@ -1,6 +1,10 @@
-"""The members that share a set of partitions. They form a group, and the payload of each member's claim describes it.
+"""Joining and leaving the group of processes that share the partitions of a workload.
 
-The capacity of the group's turnstile is the number of partitions. So the engine refuses a member with another number.
+Each process has an entry in the group on the server. The entry carries the process's settings,
+such as its name and weight.
+
+The number of partitions is stored as the group's capacity. The server requires all members to agree on the capacity, so
+it rejects a process that uses a different number.
 """
 
 from __future__ import annotations
@@ -32,7 +36,10 @@ often."""
 
 
 class MemberInfo(NamedTuple):
-    """The settings that a process publishes when it begins to share partitions, such as its weight."""
+    """The settings of one process in a group that divides a workload's partitions among its members.
+
+    The process publishes these settings to the others when it joins.
+    """
 
     name: str
     weight: int
@@ -49,7 +56,7 @@ class MemberInfo(NamedTuple):
     @staticmethod
     @functools.lru_cache(maxsize=1024)
     def load(data: bytes) -> MemberInfo:
-        """Decode the settings, such as name and weight, that a process published when it joined a set of partitions.
+        """Decode the settings, such as name and weight, that a process published when it joined its group.
 
         Raises `HoldfastError` if they cannot be decoded.
         """
@@ -64,10 +71,10 @@ class MemberInfo(NamedTuple):
 
 
 class Participant(NamedTuple):
-    """One of the live processes among which a set of partitions is divided.
+    """One of the live processes that share the partitions of a workload.
 
-    ``id`` is unique to this membership. ``name`` is the name that the process joined under, or ``id`` if it gave none.
-    Processes that joined later have a higher ``token``.
+    ``id`` is new each time the process joins. ``name`` is the name that it joined under, or ``id`` if it gave none.
+    ``token`` is a sequence number: processes that joined later have a higher one.
     """
 
     id: str
@@ -80,15 +87,15 @@ class Participant(NamedTuple):
 
 
 def member_turnstile(engine: Capabilities, name: str, count: int, ttl_s: float) -> Turnstile:
-    """Return the `Turnstile` that identifies the group of processes which share the ``count`` partitions called
-    ``name``. Processes join this group in order to get partitions.
+    """Return the identifier of the group that a process must join to get partitions of the workload ``name``.
 
-    Raises `Misuse` for invalid arguments, and `Unsupported` if the engine does not support partitions.
+    ``count`` is the workload's total number of partitions. Raises `Misuse` for invalid arguments, and `Unsupported` if
+    the backend ``engine`` does not support partitions.
     """
     if not (engine.groups and engine.cells):
         raise Unsupported(
-            f"the {engine.engine} engine has no partitions: sharing them among processes needs both group "
-            "membership and lock-protected values (cells); use another engine"
+            f"the {engine.engine} engine does not support partitions(), which needs a backend that supports "
+            "both group() and cell(); use another engine"
         )
     if not isinstance(count, int) or not 1 <= count <= MAX_PARTITIONS:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"count must be a whole number from 1 to {MAX_PARTITIONS}, not {shown(count)}")
@@ -99,14 +106,18 @@ def member_turnstile(engine: Capabilities, name: str, count: int, ttl_s: float) 
 
 
 def partition_turnstile(name: str, partition: int) -> Turnstile:
-    """Return the turnstile (lock queue) that guards one partition of the set ``name``. The process at the head of
-    this queue owns the partition.
+    """Return the identifier of the lock that guards one partition of the workload ``name``.
+
+    The process that holds this lock owns the partition.
     """
     return Turnstile("partition", f"{name}/{partition}", 1)
 
 
 def member_info(name: str | None, weight: int, zone: str, grace_s: float, payload: bytes) -> MemberInfo:
-    """Validate the settings of a process that shares partitions. Raises `Misuse` for values that are not allowed."""
+    """Validate the settings with which a process joins others to share partitions, and return them as a `MemberInfo`.
+
+    Raises `Misuse` for an invalid value.
+    """
     check_payload(payload)
     if name is not None:
         check_name(name, "member's name")
@@ -117,20 +128,24 @@ def member_info(name: str | None, weight: int, zone: str, grace_s: float, payloa
         raise Misuse(f"grace_s must be from 0 to 86400 seconds (a day), not {shown(grace_s)}")
     if grace_s and name is None:
         raise Misuse(
-            "grace_s needs a name, because a process that restarts gets its partitions back only under the "
-            "same name: also pass name=…, and use the same name at every start"
+            "grace_s needs name= as well: grace_s reserves a process's partitions while it restarts, and the "
+            "restarted process is recognised by its name; use the same name at every start"
         )
     return MemberInfo(name or "", weight, zone, grace_s, payload)
 
 
 def check_weight(weight: int) -> None:
-    """Raise `Misuse` unless a weight is allowed for a process that shares partitions."""
+    """Raise `Misuse` unless ``weight`` is a whole number from 1 to `MAX_WEIGHT`.
+
+    A process with twice the weight gets twice as many partitions.
+    """
     if not isinstance(weight, int) or not 1 <= weight <= MAX_WEIGHT:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"weight must be a whole number from 1 to {MAX_WEIGHT}, not {shown(weight)}")
 
 
 def members_of(snapshot: Snapshot) -> list[tuple[ClaimView, MemberInfo]]:
-    # A member signals that it is leaving the group by an entry with a nonzero weight. Skip such entries.
+    # `snapshot.admitted` lists the group's entries on the server. A normal member's entry has `weight` 0. Any other
+    # entry is a placeholder for a process that is leaving, so skip it.
     return [(claim, MemberInfo.load(claim.payload)) for claim in snapshot.admitted if not claim.weight]
 
 
@@ -161,14 +176,16 @@ class Membership:
 
     @property
     def id(self) -> str:
-        """The id under which this process has joined the group that shares the partitions;
-        empty while it is not a member.
-        """
+        """This process's member id in its group, or an empty string while it is not a member."""
         return "" if self._claim_state is None else self._claim_state.claim.id
 
     @property
     def worker(self) -> str:
-        """The name under which partitions are assigned to this process: its configured name, or else its member id."""
+        """The name of this process as an owner of partitions.
+
+        This is the name that the user gave it. If there is none, it is the id that the process
+        got when it joined the group.
+        """
         return self._info.name or self.id
 
     @property
@@ -211,11 +228,11 @@ class Membership:
                 wait_until = now + min(former[0].remaining_s, 2 * self._ttl_s) + 0.2
             elif now >= wait_until:
                 raise Misuse(
-                    f"the partitions {self._turnstile.name!r} already have a live member named {name!r}: the "
-                    f"process {former[0].owner} joined under that name {former[0].age_s:.0f} s ago; give each "
-                    "member a name of its own"
+                    f"the partition set {self._turnstile.name!r} is already shared by a live member named "
+                    f"{name!r}: the process {former[0].owner} joined under that name {former[0].age_s:.0f} s "
+                    "ago; give each member a name of its own"
                 )
-            # Each check lists all members, so check less often in large groups.
+            # Each round of this loop fetches the whole member list, so pause longer in a large group.
             pause_s = max(SAME_NAME_CHECK_S, SAME_NAME_CHECK_S / 10 * len(snapshot.claims))
             await session.runtime.sleep(min(pause_s, former[0].remaining_s + 0.01, wait_until - now + 0.01))
 
@@ -226,8 +243,9 @@ class Membership:
 
     async def retire(self) -> None:
         """Announce that this process is leaving, so that others get its partitions."""
-        # The process is no longer listed as a member, but keeps a placeholder entry in the group. As long as the group
-        # has an entry, the server rejects processes that try to join with a different number of partitions.
+        # This process may still be working on partitions, so the total number of partitions must not change yet. The
+        # server enforces that number only while the group has an entry. So replace this process's entry with a
+        # placeholder that does not count as a member.
         if self._claim_state is None or self._claim_state.ended:
             return
         info = self._info._replace(name=self.worker, payload=b"")
@@ -238,8 +256,8 @@ class Membership:
                 await self._session.release(member)
         except HoldfastError as error:
             log.info(
-                "could not announce that this member leaves partitions %s, so the other members will notice "
-                "it later: %s",
+                "could not announce that this process is leaving the partition set %s, so the other "
+                "processes may take over its partitions with a delay: %s",
                 self._turnstile.name,
                 error,
             )
@@ -257,7 +275,7 @@ def check_count(turnstile: Turnstile, snapshot: Snapshot) -> None:
     names = [f"{info.name} ({claim.owner})" if info.name else claim.owner for claim, info in members_of(snapshot)]
     more = f" and {len(names) - 3} more" if len(names) > 3 else ""
     raise Misuse(
-        f"all members that share the partitions {turnstile.name!r} must use the same count: it is "
-        f"{turnstile.capacity} in this process, but {snapshot.capacity} is used by "
+        f"all processes that join the partition set {turnstile.name!r} must use the same count of partitions: "
+        f"it is {turnstile.capacity} in this process, but {snapshot.capacity} is used by "
         f"{', '.join(names[:3]) or 'a member that is leaving'}{more}"
     )

@@ -1,4 +1,7 @@
-"""What one member of a set of partitions knows: the other members, and the assignment or its own share of it."""
+"""Keeps one process up to date on who else shares a partitioned workload, and on who should own each partition.
+
+In a large group, most processes read only their own list of partitions, which is cheaper than reading all of them.
+"""
 
 from __future__ import annotations
 
@@ -51,15 +54,15 @@ def loaded(value: bytes | None, count: int) -> Assignment:
 
 
 class PartitionObserver:
-    """One process's view of a group of processes that divide a set of partitions among themselves.
+    """One process's view of a group of processes that divide a workload's partitions among themselves.
 
-    ``member_id`` is this process's id in the group, and ``share`` is the set of partitions that it should own.
-    ``known`` is the last full assignment of partitions to members that it read. In a large group, most members
-    read only their own share.
-
-    ``preference`` holds the weight that this process asked for and the partitions that it declined to own. It is kept
-    even if the process drops out of the group because its lease has expired. ``preference_is_missing`` is true if the
-    latest assignment did not take this preference into account.
+    - ``member_id`` is this process's id in the group.
+    - ``share`` is the set of partitions that this process should own.
+    - ``known`` is the last full table of partition owners that it read. In a large group, most members
+      read only their own share.
+    - ``preference`` says how large a share this process has asked for, and which partitions it refuses. It is kept even
+      if the process's lease expires and it drops out of the group.
+    - ``preference_is_missing`` is true if the server's latest table does not contain that preference.
     """
 
     def __init__(self, session: Session, group: Turnstile, mailbox: Mailbox) -> None:
@@ -69,8 +72,7 @@ class PartitionObserver:
         self.transfers = TransferTracker(session, group.name)
         self.preference = Preference("")
         self.preference_is_missing = False
-        # `preference` (this process's weight and declined partitions) is a copy of data in the stored partition
-        # assignment. This is the version of the assignment that it was copied from.
+        # `_preference_epoch` is the version number of the server's data from which `preference` was last copied.
         self._preference_epoch = 0
         self._session = session
         self._group = group
@@ -82,32 +84,34 @@ class PartitionObserver:
         # The number of processes in the group, and how many of them joined before this process.
         self._members, self._rank = 0, 0
         self._listed_at = -NEVER_S
-        # These are the times at which to reload the list of member processes, and the mapping of partitions to members.
-        # A notification can cause an earlier reload.
+        # `_list_at` is when to fetch the group's member list again. `_read_at` is when to read the owners of the
+        # partitions again. A notification from the server can cause either to happen earlier.
         self._list_at, self._read_at = 0.0, 0.0
-        # This is the arrival time of the oldest unhandled notification that a process may
-        # have joined or left the group.
+        # The server sends a notification whenever the group's members may have changed. `_signalled_at` is when the
+        # oldest unhandled one arrived.
         self._signalled_at = NEVER_S
         # Normally another member reassigns the partitions when a process joins or leaves. If that has not happened by
         # this time, this member fetches the list of members itself.
         self._backup_at = NEVER_S
-        # Reassigning the partitions is put off until this time, shortly after the last member joined,
-        # in case more members join.
+        # Processes often join in bursts. So after one joins, the partitions are not reassigned
+        # until the time `_quiet_at`.
         self._quiet_at = 0.0
         self._not_before = 0.0  # The partitions must not be reassigned before this time.
-        # When the group's members change, the assignment of partitions to them becomes outdated. This is the time at
-        # which that happened, or `NEVER_S` if the assignment is up to date.
+        # Since when the partitions have needed reassigning because a process joined or left. It is infinity
+        # (`NEVER_S`) while they do not.
         self._outdated_since = NEVER_S
         self._noticed = 0.0
-        self._is_deserted = True  # This is True while no current member of the group owns any partition.
+        # Whether all processes that were assigned partitions have left, or none was assigned any yet.
+        self._has_no_live_owner = True
         self._away_since: dict[str, float] = {}
         self._ends: dict[str, float] = {}
         self._retired: set[str] = set()
 
     @property
     def look_at(self) -> float:
-        """The time at which to poll the member list or the partition assignment again, unless
-        a notification comes first.
+        """The time of the next poll, which asks the server who is in the group or who owns which partition.
+
+        A notification from the server can bring this time forward.
         """
         return min(self._list_at, self._backup_at, self._read_at)
 
@@ -116,8 +120,10 @@ class PartitionObserver:
         self._list_at = self._read_at = 0.0
 
     def on_signal(self, address: str) -> None:
-        """Handle a notification that the queue at ``address`` has changed: schedule a new read of the partition
-        assignment or of the group's members.
+        """Schedule a read from the server after a notification that something at ``address`` has changed.
+
+        If ``address`` is the lock that is held while partitions are reassigned, read the new owners. Otherwise a
+        process has joined or left the group, so read the member list.
         """
         now = self._session.runtime.now()
         if address == self._lock.address:
@@ -128,7 +134,11 @@ class PartitionObserver:
         self._backup_at = min(self._backup_at, max(now + delay_s, self._listed_at + intervals.pause_s(self._members)))
 
     async def look(self) -> None:
-        """Refresh this process's copy of the group's member list and of the partition assignment, whichever is due."""
+        """Refresh this process's cached data from the server: the group's member list, the owners
+        of the partitions, or both.
+
+        Only data that is due for a refresh is read.
+        """
         session, now = self._session, self._session.runtime.now()
         if not self._watching:
             await session.watch(self._group, self._mailbox)
@@ -166,8 +176,10 @@ class PartitionObserver:
         return self._session.runtime.now() <= self._listed_at + FRESH_S
 
     async def _list(self) -> None:
-        """Fetch the list of processes that share the partitions. Raise `Misuse` if they use a different number of
-        partitions than this process.
+        """Fetch the group's member list from the server, and cache it.
+
+        Raises `Misuse` if the other members split their workload into a different number of
+        partitions than this process does.
         """
         snapshot = await self._session.call(self._session.engine.look(self._group))
         check_count(self._group, snapshot)
@@ -215,23 +227,24 @@ class PartitionObserver:
         self._away_since = {worker.name: self._away_since.get(worker.name, now) for worker in assignment.away()}
 
     def remember_preference(self, assignment: Assignment) -> None:
-        """Save a local copy of the preferences that ``assignment`` stores for this process: its weight, and the
-        partitions that it declines to own.
+        """Copy this process's preferences out of ``assignment``, the table of partition owners
+        that is stored on the server.
 
-        Do nothing if the process is not listed in this assignment of partitions.
+        The preferences say how large a share the process wants, and which partitions it refuses. Do nothing if the
+        table does not list this process.
         """
         if not any(worker.id == self.member_id for worker in assignment.workers):
             return
         if self.preference.member == self.member_id and assignment.epoch < self._preference_epoch:
-            return  # `assignment` is older than the preferences that another thread or task has already saved here.
+            return  # Another thread or task has already copied `self.preference` from a newer version of `assignment`.
         stored = assignment.stored_preference(self.member_id)
         self.preference_is_missing = stored is None and not self.preference.is_empty
         if stored is not None:
             self.preference, self._preference_epoch = stored, assignment.epoch
 
     def _store_share(self, found: stored_shares.StoredShare) -> None:
-        """Record which partitions this process should own. ``found`` is this process's part of the partition
-        assignment, just read from the server.
+        """Cache the list of partitions that this process should own. ``found`` holds that list,
+        just read from the server.
         """
         is_new = found.epoch != self._epoch
         self._note_read(found.epoch, found.members)
@@ -239,8 +252,8 @@ class PartitionObserver:
             return
         self.share = found.partitions
         if found.rank == found.members:
-            # The stored assignment of partitions does not include this member yet. Treat that like a change of
-            # membership, so that a new assignment is made.
+            # Ranks run from 0 to `members - 1`, so this value means that the stored assignment does not list this
+            # process yet. Handle that like a change of members, so that the partitions are reassigned.
             self.on_signal(self._group.address)
             return
         self._members, self._rank, self._outdated_since = found.members, found.rank, NEVER_S
@@ -254,8 +267,8 @@ class PartitionObserver:
         if epoch != self._epoch:
             self._epoch = epoch
             self._not_before = runtime.now() + intervals.pause_s(members)
-            # Another process has made a new assignment of the partitions. That process now checks that they reach their
-            # new owners, so this one can stop checking.
+            # Another process has reassigned the partitions. It is now that process's job to check that the new owners
+            # take over, so stop checking here.
             self.transfers.forget()
 
     def _note_answered(self) -> None:
@@ -269,7 +282,7 @@ class PartitionObserver:
         """
         runtime = self._session.runtime
         present_ids = {worker.id for worker in self._present}
-        self._is_deserted = not any(worker.id in present_ids for worker in self.known.workers)
+        self._has_no_live_owner = not any(worker.id in present_ids for worker in self.known.workers)
         if self.known.fits(self._present):
             self._outdated_since = NEVER_S
         elif self._outdated_since == NEVER_S:

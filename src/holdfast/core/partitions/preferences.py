@@ -1,4 +1,8 @@
-"""The weight that one member asks for, and the partitions that it declines. Both are stored in the assignment."""
+"""Lets a process influence which partitions of a shared workload it gets.
+
+A process can set its weight, which is the relative size of its share. It can also decline particular partitions. Both
+preferences are stored on the server, in the same record as the partitions' owners.
+"""
 
 from __future__ import annotations
 
@@ -16,10 +20,11 @@ RELEASED_S = 60.0
 
 
 class PreferenceWriter:
-    """A writer that stores one process's preferences about partitions: its weight, and the
-    partitions that it declines to own.
+    """A writer that tells the server how large a share of the partitions this process wants, and
+    which partitions it refuses.
 
-    They are stored in the shared assignment of partitions to processes, and are written again if they go missing there.
+    The server can lose these preferences, for example when the process's lease expires. This
+    object then writes them again.
     """
 
     def __init__(
@@ -33,14 +38,15 @@ class PreferenceWriter:
         # This maps each partition that this process has declined to the time at which it will
         # accept the partition again.
         self._accept_at: dict[int, float] = {}
-        self._declining: set[int] = set()  # the partitions for which `decline` runs at the moment
+        # The partitions that this process is refusing right now, in calls to `decline` that have not returned yet.
+        self._declining: set[int] = set()
 
     @property
     def due_at(self) -> float:
-        """The next time at which this process must update its stored preferences about partitions.
+        """The next time at which this process must tell the server again which partitions it is willing to own.
 
-        If the preferences have gone missing from storage, `restore` is due at once. Otherwise `accept_due` is due when
-        the process is next willing to take a partition that it had temporarily declined.
+        This is immediately if the server has lost that information. Otherwise it is when the next temporary
+        refusal of a partition expires.
         """
         return 0.0 if self._assigner.preference_is_missing else min(list(self._accept_at.values()), default=NEVER_S)
 
@@ -61,16 +67,16 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.declining(partition), reason)
         finally:
             self._declining.discard(partition)
-            # `_accept_at` holds the time at which to stop declining each partition. If `for_s` is very short,
-            # that entry may have expired and been removed during the write above. Restore it, or the partition
-            # would stay declined forever.
+            # `_accept_at` says when this process will be willing to own the partition again. With a very short `for_s`,
+            # that timer may have fired and been removed during the write above. Put it back, or the process would
+            # refuse the partition for ever.
             self._accept_at.setdefault(partition, accept_at)
 
     async def decline_released(self, partition: int) -> None:
-        """Handle the application's release of the lease on ``partition``: ask that the partition not be assigned
-        to this process for a while.
+        """Keep ``partition`` away from this process for a while, because the application has
+        released the partition's lease.
 
-        Do nothing if the application has already asked not to be given that partition.
+        Do nothing if the application has already refused the partition by calling `decline`.
         """
         if partition not in self._declining and partition not in self._assigner.preference.declined:
             await self.decline(partition, RELEASED_S, "its lease was released")
@@ -81,45 +87,45 @@ class PreferenceWriter:
         await self._write(lambda preference: preference._replace(weight=weight), f"has weight {weight}")
 
     async def restore(self) -> None:
-        """Write this process's preferences to the shared assignment of partitions again, if they have been lost. The
-        preferences are its weight and the partitions that it declines to own.
+        """Write this process's preferences to the server again if they were lost there.
 
-        They are lost when the process rejoins the group after its lease expired, or when an earlier release of
+        The preferences say how large a share of the partitions the process wants, and which partitions it refuses. They
+        are lost when the process rejoins the group after its lease expired. They are also lost when an older version of
         holdfast reassigns the partitions.
         """
         assigner, member_id = self._assigner, self._membership.id
         has_new_id = not assigner.preference.is_empty and assigner.preference.member != member_id
         if has_new_id or assigner.preference_is_missing:
             await self._write(lambda preference: preference, "keeps its weight and the partitions that it declined")
-            # Mark this process's preferences as stored, so that the write is not repeated. Do so even if this process
-            # was left out of the assignment of partitions because another process has the same name.
+            # Mark the preferences as stored, even if the server's data still lacks them. That happens if another
+            # process has the same name as this one, and we must not repeat the write endlessly.
             assigner.preference, assigner.preference_is_missing = assigner.preference._replace(member=member_id), False
             assigner.invalidate()
 
     async def accept_due(self) -> None:
-        """Withdraw this process's temporary refusals to own partitions, where their time is up. Those partitions can
-        then be assigned to it again.
-        """
+        """Accept partitions again that this process had refused for a limited time, once that time has passed."""
         now = self._session.runtime.now()
         if due := [partition for partition, at in list(self._accept_at.items()) if at <= now]:
             why = f"accepts partition {', '.join(map(str, due))} again"
             await self._write(lambda preference: preference.accepting(due), why)
             for partition in due:
                 if self._accept_at[partition] <= now:
-                    # The period for which this partition was declined is over, so remove its timer. A timer that lies
-                    # in the future is kept: it means that the user has just declined the partition again.
+                    # Check the expiry time again before deleting it. During the write above, the application may have
+                    # refused this partition again and set a later time.
                     del self._accept_at[partition]
 
     async def _write(self, change: Callable[[Preference], Preference], what: str) -> None:
-        """Apply ``change`` to this process's preferences (its weight and the partitions that it declines), and save
-        them in the shared assignment of partitions.
+        """Update this process's preferences on the server: how large a share of the partitions it wants, and
+        which partitions it refuses.
 
-        ``what`` describes the change for the assignment's history, where it appears after the process's name.
+        ``change`` takes the old `Preference` and returns the new one. ``what`` describes the change for the history of
+        reassignments, for example "declined partition 3".
         """
         member_id, name = self._membership.id, self._membership.worker
         if not member_id:
             raise LeaseLost(
-                f"this process is no longer a member of the group that shares the partitions {self._turnstile.name}"
+                f"this process is no longer a member of the partition set {self._turnstile.name}, so it "
+                "cannot change which partitions it gets"
             )
         why = f"{self._session.owner if name == member_id else name} {what}"
         last = self._assigner.preference._replace(member=member_id)

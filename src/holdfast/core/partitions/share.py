@@ -1,8 +1,9 @@
-"""The partitions that one member owns, and the background loop that keeps them in line with the assignment.
+"""Acquires and releases partitions of a shared workload in the background, so that this process owns
+those that are assigned to it.
 
-The assignment says which member should own a partition. Each partition has a turnstile of capacity 1, which alone
-decides who does own it. So two members never own one partition at the same time, whatever they know of each other. A
-partition has no owner only while it passes from one member to another.
+The stored assignment only says which process should own a partition. Each partition also has an exclusive lock, and
+whoever holds that lock does own it. So two processes never own a partition at the same time, even if their information
+is outdated. A partition has no owner only while it passes from one process to another.
 """
 
 from __future__ import annotations
@@ -37,15 +38,14 @@ same, and checkpoints that the user still saves are refused."""
 
 
 class ShareBase(Generic[L]):
-    """One process's share of a set of partitions.
+    """The part of a workload that one process owns. The workload is split into numbered partitions,
+    which several processes share.
 
     A background loop acquires and releases partitions, so that the process owns those that are assigned to it.
     """
 
-    # `make_lease` creates the lease object that the application gets for a partition. `on_assigned` is called with each
-    # partition that this process gains, and its lease. `on_revoked` is called with each partition that it has lost or
-    # must give up; the next owner gets the partition when that call returns. The callbacks run in their own threads or
-    # tasks. Only the loop in `_run` changes the set of owned partitions.
+    # Only the background loop in `_run` changes which partitions this process owns. The application's callbacks run in
+    # separate threads or tasks.
 
     def __init__(
         self,
@@ -53,8 +53,12 @@ class ShareBase(Generic[L]):
         turnstile: Turnstile,
         ttl_s: float,
         info: MemberInfo,
+        # `make_lease` creates the lease object that the application gets for a partition.
         make_lease: Callable[[int, ClaimState], L],
+        # `on_assigned(partition, lease)` is called when this process gains a partition.
         on_assigned: Callable[[int, L], Any] | None,
+        # `on_revoked(partition)` is called when this process has lost a partition or must give it up. If the process
+        # still owns the partition, it keeps it until the call returns or times out.
         on_revoked: Callable[[int], Any] | None,
         revoke_timeout_s: float = REVOKE_TIMEOUT_S,
     ) -> None:
@@ -106,7 +110,11 @@ class ShareBase(Generic[L]):
             raise
 
     async def decline(self, partition: int, for_s: float | None, why: str) -> None:
-        """Let other processes own a partition that this one cannot process."""
+        """Refuse to own ``partition``, so that it is assigned to another process.
+
+        The refusal lasts ``for_s`` seconds. If that is None, it lasts until this process leaves the group. ``why`` is a
+        reason, recorded in the history of reassignments.
+        """
         self._refuse_stopped()
         try:
             await self._preferences.decline(partition, for_s, why)
@@ -114,7 +122,7 @@ class ShareBase(Generic[L]):
             self._wake()
 
     async def change_weight(self, weight: int) -> None:
-        """Change how many partitions this process gets in comparison to others."""
+        """Set this process's ``weight``. A process with twice the weight of another gets twice as many partitions."""
         self._refuse_stopped()
         await self._preferences.change_weight(weight)
 
@@ -127,19 +135,24 @@ class ShareBase(Generic[L]):
     def _refuse_stopped(self) -> None:
         if self._stopping:
             raise LeaseLost(
-                f"this process is no longer a member of the group that shares the partitions {self._turnstile.name}"
+                f"this process is no longer a member of the partition set {self._turnstile.name}; call join() "
+                "to get partitions again"
             )
 
     async def wait_change(self, until: float) -> bool:
-        """Wait until this process has gained or lost partitions."""
+        """Wait until the set of partitions that this process owns changes, and return True.
+
+        Return False if the deadline ``until`` passes first.
+        """
         signal = await self._session.runtime.wait_signal(self._changes, until)
         self._changed = False
         return signal is not None
 
     async def leave(self) -> None:
-        """Give up all partitions of this process, and stop sharing them.
+        """Leave the group of processes that share the workload, and give up all of this process's partitions.
 
-        Returns when every ``on_revoked`` callback has returned.
+        The application is told about each partition through its ``on_revoked`` callback. This method returns once all
+        those calls have returned.
         """
         if self._session.renewer.closing:  # the client is closed, or this is a forked child, which owns nothing
             return
@@ -166,7 +179,8 @@ class ShareBase(Generic[L]):
                 except HoldfastError as error:
                     if not self._session.renewer.closing:
                         log.warning(
-                            "cannot update this member's share of partitions %s, will try again: %s",
+                            "cannot update which partitions this process owns in the partition set %s, will "
+                            "try again: %s",
                             self._turnstile.name,
                             error,
                         )
@@ -262,14 +276,15 @@ class ShareBase(Generic[L]):
     async def _handle_admission(self, signal: Signal, partition: int, claim_state: ClaimState) -> None:
         state = State.ADMITTED
         is_late = self._session.runtime.now() + self._ttl_s / 3 >= claim_state.deadline
-        # A "lock granted" notification may be outdated if the lease is about to expire, or if an earlier request got no
-        # reply. In those cases, renew the lease: the server's reply says whether this process owns the partition.
+        # This process owns a partition once it holds the partition's lock. A "lock granted" notification normally
+        # proves that. But the lease may be about to expire, or a resent request may have replaced it. In those cases,
+        # ask the server by renewing the lease.
         if signal.kind != model.ADMITTED or is_late or claim_state.unknown:
             try:
                 state = (await self._session.renew_one(claim_state)).state
             except HoldfastError:
-                # The renewal failed. If the client has also dropped its request for the partition's lock, that request
-                # is lost and will never be granted, so stop waiting for it.
+                # We could not ask the server whether the partition's lock was granted. If the client no longer tracks
+                # this lock request, no answer will ever come, so stop waiting for one.
                 if signal.key not in self._session.claim_states:
                     del self._entering[signal.key]
                     self._session.undo_later(claim_state)
@@ -308,8 +323,9 @@ class ShareBase(Generic[L]):
                 self._callbacks.notify(held)
 
     async def _hand_over(self) -> None:
-        """Release the leases of revoked partitions, so that their next owners can take them, once the application has
-        finished with them or has run out of time.
+        """Release the locks of partitions that this process must give up, so that their next owners can take them.
+
+        A partition is released once the application has finished with it, or has run out of time to do so.
         """
         going: list[HeldPartition[L]] = []
         for held in self._callbacks.take_finished():
@@ -325,8 +341,9 @@ class ShareBase(Generic[L]):
         for held in self._held.values():
             if now >= held.release_by and held not in going:
                 log.error(
-                    "partition %d of %s is handed over although the application has not finished with it "
-                    "within %g s; checkpoints that it still saves are refused",
+                    "partition %d of %s is handed over to its next owner although the application has not "
+                    "finished with it within %g s; from now on, this process cannot save checkpoints for the "
+                    "partition",
                     held.partition,
                     self._turnstile.name,
                     self._revoke_timeout_s,
@@ -361,8 +378,7 @@ class ShareBase(Generic[L]):
                 await self._assigner.stop()
         except HoldfastError as error:
             log.info(
-                "could not leave the group that shares the partitions %s; the membership ends when its lease "
-                "expires: %s",
+                "could not leave the partition set %s; this process's membership ends when its lease expires: %s",
                 self._turnstile.name,
                 error,
             )

@@ -1,9 +1,13 @@
-"""The assignment of partitions, stored in parts, so that a member can read only its own share. Does no I/O.
+"""Splits the assignment of partitions to processes into parts, so that a process can read only its own share. No I/O.
 
-The value of the cell is the whole assignment. If each member read it after each change, the cost would grow with the
-square of the number of members. So the assignment is also written to entries of the same cell, each with the shares of
-a few members. Members that run an earlier release write the value only. So the entry `HEAD` says for which version of
-the cell the shares were written: opening the cell makes one new version, and writing the value another.
+The whole assignment is stored on the server as one value. If every process read it after every change, the cost would
+grow with the square of the number of processes. So the same record also has small key-value entries, each with the
+shares of a few processes.
+
+Processes that run an earlier release update only the whole value, and leave the entries outdated. To detect that,
+the entry `HEAD` stores the version that the record had just before the entries were written. Writing them raises
+the version by one. Any later version means that they may be outdated: both opening the record for writing and
+writing it raise the version.
 """
 
 from __future__ import annotations
@@ -23,9 +27,7 @@ PARTS = 64
 
 
 class StoredShare(NamedTuple):
-    """One process's part of the stored assignment of partitions: the partitions that it should own, and
-    its rank among the processes.
-    """
+    """The partitions that one process should own, and how many other processes joined its group before it."""
 
     # `members` is the number of processes that share the partitions. `rank` is the position of this process among them
     # in order of joining, starting at 0. If the assignment does not include this process yet, `rank` equals `members`.
@@ -61,10 +63,10 @@ def keys_of(member_id: str) -> list[str]:
 
 
 def share_in(snapshot: CellSnapshot, member_id: str) -> StoredShare | None:
-    """Return the partitions that the process ``member_id`` should own. ``snapshot`` contains only the part of the
-    stored partition assignment that concerns this process.
+    """Return the share of partitions that is assigned to the process ``member_id``.
 
-    Return None if that part is missing or outdated. The caller then has to read the whole assignment.
+    ``snapshot`` is the result of reading only that process's part of the assignment from the server. Return None if the
+    part is missing or outdated. The caller must then read the whole assignment.
     """
     about, part = (snapshot.entries.get(key) for key in keys_of(member_id))
     if about is None or part is None:

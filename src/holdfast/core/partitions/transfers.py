@@ -1,4 +1,7 @@
-"""Follow a new assignment until each moved partition is held by its new owner, to note the duration in the history."""
+"""Measures how long reassigned partitions take to reach their new owner processes.
+
+The time at which the last one arrives is added to the stored history of ownership changes.
+"""
 
 from __future__ import annotations
 
@@ -35,19 +38,18 @@ class TransferTracker:
         self._since = 0.0
 
     def follow(self, opening: CellOpening, assignment: Assignment, moved: Sequence[int], has_shares: bool) -> None:
-        """Start tracking a reassignment of partitions, to measure how long it takes until every partition in ``moved``
-        is held by its new owner process.
+        """Start measuring how long the partitions in ``moved`` take to reach their new owner processes.
+
+        ``assignment`` says which process should own each partition. ``opening`` is a handle for writing the assignment
+        to the server, and is used later to record the result. ``has_shares`` says whether the server also stores a
+        separate list of partitions for each process.
         """
-        # `assignment` says which process should own each partition, and `opening` is the handle for updating its copy
-        # on the server. `has_shares` is True if the server also stores a separate list of partitions for each process.
         self._made, self._moving, self._has_shares = (opening, assignment), set(moved), has_shares
         self._since = self._session.runtime.now()
         self.check_at = self._since + FIRST_S
 
     def forget(self) -> None:
-        """Stop following the current reassignment of partitions: no longer check whether the moved partitions
-        have reached their new owners.
-        """
+        """Stop checking whether the reassigned partitions have reached their new owner processes."""
         self.check_at = NEVER_S
 
     def arrived(self, partition: int) -> None:

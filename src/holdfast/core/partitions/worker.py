@@ -1,4 +1,7 @@
-"""A member that can own partitions, and what it has asked for."""
+"""Describes each process in a group that divides partitions of work among its members.
+
+`Worker` says who the process is. `Preference` says how large a share it wants, and which partitions it refuses.
+"""
 
 from __future__ import annotations
 
@@ -10,22 +13,22 @@ NOBODY = 0xFFFF
 
 
 class Worker(NamedTuple):
-    """A process that can own partitions."""
+    """One process in a group that splits its work into numbered partitions, and assigns each to one process."""
 
-    # `name` stays the same when the process leaves the group and rejoins it. `id` is new for each join, and empty
-    # while the process is away. Its partitions stay reserved for `grace_s` seconds after it has left. `owner`
-    # identifies the process in status output.
-
+    # The lasting name of the process. It stays the same when the process leaves the group and rejoins.
     name: str
+    # The id of its current membership. It is new for each join, and empty while the process is away.
     id: str
+    # A label for the process, shown to people in status output.
     owner: str = ""
     weight: int = 1
     zone: str = ""
+    # How many seconds the partitions of a process stay reserved for it after it has left the group.
     grace_s: float = 0.0
 
     @property
     def called(self) -> str:
-        """The display name of this process: its configured name if it has one, and otherwise ``owner``."""
+        """The name to show for this process: the name that the user gave it, or else its automatic label, ``owner``."""
         return self.owner if self.name == self.id else self.name
 
 
@@ -43,9 +46,7 @@ class Preference(NamedTuple):
 
     @property
     def is_empty(self) -> bool:
-        """Whether this process accepts the default distribution of partitions: it has neither requested a weight for
-        its share nor declined any partition.
-        """
+        """Whether no preference is set: the process has not requested a weight, and has not declined any partition."""
         return self.weight is None and not self.declined
 
     def declining(self, partition: int) -> Preference:

@@ -1,1 +1,4 @@
-"""The renewer: it renews leases and waiting claims, and releases claims in the background."""
+"""A client's background loop, which renews the leases of locks that the client holds or waits for.
+
+The same loop releases locks on the server once the client has given them up.
+"""

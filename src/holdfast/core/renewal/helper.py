@@ -1,4 +1,7 @@
-"""The interface of a second renewer, which renews leases while the program itself cannot (see `renewer_process`)."""
+"""The interface to a helper process that renews a client's leases while the client's own process is stuck.
+
+Normally the client renews its leases itself. See `renewer_process` for the implementation.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +19,7 @@ class RenewalHelper(Protocol):
 
     def add(self, claim_state: ClaimState) -> None:
         """Have the helper process, which renews leases even while this process is stuck, start renewing this lease."""
-        # After this call, `claim_state.helper_deadline()` returns when the lease expires, taking the helper
-        # process's renewals into account.
+        # From now on, the helper's renewals count towards the expiry time that `claim_state.helper_deadline()` reports.
 
     def update(self, claim_state: ClaimState) -> None:
         """Tell the helper process, which renews leases when the client is stuck, that the client has just
@@ -25,8 +27,9 @@ class RenewalHelper(Protocol):
         """
 
     def drop(self, claim_state: ClaimState) -> None:
-        """Tell the helper process to stop renewing a lease, because the lease has ended or was detached (to be
-        handed to another process).
+        """Tell the helper process to stop renewing the lease ``claim_state``.
+
+        Call this when the lease has ended, or when this client has detached it to hand it over.
         """
 
     def beat(self) -> None:
@@ -40,7 +43,10 @@ class RenewalHelper(Protocol):
         """Tell the helper process that renews this client's leases to stop renewing them and to exit."""
 
     def has_ended(self, *, kill: bool) -> bool:
-        """Return whether the helper process that renews leases has ended. With ``kill``, kill it if it still runs."""
+        """Return whether the helper process that renews leases has already exited.
+
+        If it is still running, return False, and also kill it if ``kill`` is true.
+        """
         ...
 
     def abandon(self) -> None:

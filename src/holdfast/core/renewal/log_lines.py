@@ -1,4 +1,4 @@
-"""Warnings about claims: those of one kind that come at about the same time are logged in one line."""
+"""Combines similar warnings about locks into one log line, if they occur at about the same time."""
 
 from __future__ import annotations
 
@@ -32,8 +32,10 @@ class ClaimWarnings:
         self._next_at = 0.0
 
     def add(self, message: str, claim: str, why: object) -> None:
-        """Buffer a warning about a lock, so that similar warnings can be logged together in one
-        line. ``claim`` names the lock.
+        """Buffer a warning about a lock, so that similar warnings can be logged in one line.
+
+        ``message`` is a template such as "release of %s failed: %s". ``claim`` is the lock's name, and fills the first
+        ``%s``. ``why`` is the reason, and fills the second.
         """
         # `message` contains `%s` twice: for the names of the locks, and for the reason `why`.
         self._waiting.append((message, claim, str(why)))
@@ -69,6 +71,6 @@ class ClaimWarnings:
 
 
 def some_of(names: Sequence[str]) -> str:
-    """Return several names as one text. If there are many, name the first ones and count the others."""
+    """Join ``names`` with commas. A long list is cut short, as in "a, b, c and 12 others"."""
     left = len(names) - NAMED
     return ", ".join(names) if left <= 0 else f"{', '.join(names[:NAMED])} and {left:,} others"

@@ -1,4 +1,4 @@
-"""The queue of renewals: which claims to renew next, and which of them share a call. No I/O."""
+"""A priority queue that decides which leases to renew next, and which to renew together in one request. No I/O."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class RenewalQueue(Generic[T]):
     def __init__(self, patience_s: float) -> None:
         self._patience_s = patience_s
         self._due: list[tuple[float, int, T]] = []  # a heap of leases, sorted by when they expire
-        # This holds the leases that are so close to expiry that a renewal would come too late.
+        # The leases in this heap are so close to expiry that a renewal would come too late.
         self._hopeless: list[tuple[float, int, T]] = []
         self._calls: set[RenewalCall[T]] = set()
         self._numbers = itertools.count()
@@ -106,7 +106,9 @@ class RenewalQueue(Generic[T]):
             self._answer_s += (now - call.sent - self._answer_s) / 4
 
     def clear(self) -> None:
-        """Forget all renewals in a forked child process, because the leases belong to its parent."""
+        """Empty this queue of lease renewals. A forked child process calls this, because the
+        leases belong to its parent.
+        """
         self._due.clear()
         self._hopeless.clear()
         self._calls.clear()

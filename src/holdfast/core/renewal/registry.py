@@ -1,4 +1,4 @@
-"""The claims of one client: which there are, what is known to happen to them, and how each of them ends."""
+"""Keeps track of the locks that one client holds or waits for, and records when each is released or lost."""
 
 from __future__ import annotations
 
@@ -48,7 +48,9 @@ class ClaimRegistry(ABC):
 
     @abstractmethod
     async def _run(self) -> None:
-        """Run the background loop that renews leases and releases ended ones."""
+        """Run the background loop that renews this client's leases. It also tells the server to release the leases
+        that the client has given up.
+        """
 
     @abstractmethod
     def _call_ended(self, claim_states: Iterable[ClaimState]) -> None: ...
@@ -71,8 +73,10 @@ class ClaimRegistry(ABC):
             self._mailbox.post(Signal(model.NUDGE))
 
     def warn(self, message: str, claim: str, why: object) -> None:
-        """Queue a warning about the lock named by ``claim``, so that similar warnings can be logged together.
-        ``message`` is a format string for ``claim`` and ``why``.
+        """Buffer a warning about a lock, so that similar warnings can be logged in one line.
+
+        ``message`` is a template such as "release of %s failed: %s". ``claim`` is the lock's name, and fills the first
+        ``%s``. ``why`` is the reason, and fills the second.
         """
         self.warnings.add(message, claim, why)
         if self.closing:

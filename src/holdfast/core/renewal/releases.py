@@ -1,4 +1,7 @@
-"""Releasing claims in the background: claims that ended in this client while the engine may still have them."""
+"""Sends release requests in the background, for locks that a client has given up but may still hold on the server.
+
+For example, a release that got no reply is retried here.
+"""
 
 from __future__ import annotations
 
@@ -93,7 +96,9 @@ class BackgroundReleases:
         self.claims.pop(claim_state.claim.id, None)
 
     async def send_all(self) -> None:
-        """Release all leases of a client that is being closed. Give up if the server does not answer."""
+        """Send all pending requests to release leases, because the client is closing. Give up if
+        the server does not answer.
+        """
         patience_s = min(self._patience_s, CLOSE_S)
         until = self._runtime.now() + patience_s
         while self.claims and self._runtime.now() < until:

@@ -1,4 +1,7 @@
-"""The renewer: a background loop that renews the claims of one client, and releases those that have ended."""
+"""A client's background loop, which renews the leases of locks that the client holds or waits for.
+
+It also tells the server to release the locks that the client has given up.
+"""
 
 from __future__ import annotations
 
@@ -61,8 +64,8 @@ class Renewer(ClaimRegistry):
         and releases that are due.
         """
         if self.runtime.now() >= self._wake_at:
-            # `_wake_at`, the time at which this loop was due to wake up, has passed. Clear it, so that `reschedule`
-            # does not count on that wake-up, and wakes the loop itself when it schedules a lease.
+            # The planned wake-up time has passed, so clear it. Otherwise other code would assume that this loop is
+            # about to wake up anyway, and would not wake it for a new lease.
             self._wake_at = NEVER_S
         if self.helper is not None:
             self.helper.beat()
@@ -128,8 +131,9 @@ class Renewer(ClaimRegistry):
             self._renewals.add(claim_state, claim_state.deadline)
 
     async def _run_beside(self, protocol: Coroutine[Any, Any, None], name: str) -> None:
-        """Run the coroutine ``protocol`` in a background thread or task called ``name``. If none can be started,
-        await the coroutine directly.
+        """Run ``protocol``, a coroutine, in a new background thread or task called ``name``.
+
+        If the thread or task cannot be started, await the coroutine here instead.
         """
         try:
             self.runtime.spawn(protocol, name)
@@ -167,8 +171,8 @@ class Renewer(ClaimRegistry):
         every renewal was answered.
         """
         for claim_state in due:
-            # This renewal could reach the server after a release of the same lease. The flag makes such a release leave
-            # a tombstone, so that the late renewal cannot revive the lease.
+            # This renewal could reach the server after a release of the same lease, and revive the lease. While
+            # `renewing` is set, a release therefore also tells the server to reject late requests for that lease.
             claim_state.renewing = True
         try:
             left = [claim_state for claim_state in due if claim_state.claim.id in self.claim_states]
@@ -210,8 +214,8 @@ class Renewer(ClaimRegistry):
                 claim_state.check_at = NEVER_S
                 self.mark_unsure(claim_state, error)
             elif claim.id in ended and claim_state.ended == "lost":
-                # This client already regards the lease as lost, but the engine has just renewed it, so it has
-                # to be released explicitly.
+                # This client gave the lease up as lost, but the renewal still succeeded on the server. Release the
+                # lease there, or it would block other clients until it expires.
                 claim_state.deadline = sent + claim_state.claim.ttl_s
                 self.release_later(claim_state, now)
         return error is None
@@ -240,9 +244,11 @@ class Renewer(ClaimRegistry):
     # The following methods release leases whose objects were garbage-collected while the lock was still held.
 
     def orphan(self, claim_state: ClaimState | None, leave: Callable[[], object] | None = None) -> None:
-        """Release a lease in the background, because its object was garbage-collected."""
-        # The optional callback `leave` is called before the release, and prevents it by returning None. It is used for
-        # sticky locks, whose lease the client keeps between uses.
+        """Release a lease in the background, because the application's lease object was garbage-collected.
+
+        Some locks keep their lease between uses, and pass a callback ``leave`` that ends the current use. The lease is
+        then released only if the callback returns it. A result of None means that nothing is left to release.
+        """
         self._orphans.append((claim_state, leave))
         self._mailbox.post(Signal(model.NUDGE))
 
@@ -264,7 +270,10 @@ class Renewer(ClaimRegistry):
             warnings.warn(f"a lease on {addresses[0]} was never released{others}", ResourceWarning, stacklevel=2)
         except ResourceWarning:
             # The application may turn warnings into errors, and that must not stop the loop that renews leases.
-            log.exception("the program acquired a lock but never released its lease")
+            log.exception(
+                "the program discarded a lease without releasing it, so holdfast releases it now; the traceback "
+                "names the lock"
+            )
 
     def _release_orphan(self, claim_state: ClaimState) -> bool:
         if not self.remove(claim_state):

@@ -1,4 +1,4 @@
-"""The renewer's schedule: which claims are due, and when. No I/O."""
+"""The schedule that says when each of a client's leases must next be renewed or released. No I/O."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class RenewalSchedule:
         return NEVER_S
 
     def add(self, claim_states: Iterable[ClaimState]) -> None:
-        """Add leases to the schedule, each at the time when it has to be renewed or released."""
+        """Schedule the next renewal or release of each lease in ``claim_states``."""
         times: dict[float, list[ClaimState]] = {}
         for claim_state in claim_states:
             at = claim_state.wake_at

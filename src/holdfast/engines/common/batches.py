@@ -1,4 +1,8 @@
-"""Batches of renewals for engines that read the queue of a turnstile to renew its claims."""
+"""Groups lease renewals into batches by lock.
+
+Some backends read a lock's queue of holders and waiters whenever they renew a lease. Grouping lets one read serve
+many leases of the same lock.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +16,9 @@ CLAIMS_AT_ONCE = 1000
 
 
 def by_turnstile(items: Sequence[tuple[Turnstile, Claim]], most: int) -> Iterator[list[tuple[Turnstile, Claim]]]:
-    """Split ``items``, the (lock, lease) pairs to renew, into batches that each cover at most ``most`` locks. Leases of
-    the same lock are grouped together.
+    """Split lease renewals into batches, and keep the leases of each lock together.
+
+    ``items`` has one (lock, lease) pair for each renewal. ``most`` is the maximum number of locks in a batch.
     """
     queues: dict[Hashable, list[tuple[Turnstile, Claim]]] = {}
     for turnstile, claim in items:

@@ -1,6 +1,6 @@
-"""The decisions about a cell (a stored value that only the holder of a lease may write), without I/O.
+"""Decides whether to accept each request to write a "cell", a stored value that only a lock's holder may write.
 
-The engine in memory and the document engine both decide by this module.
+This module does no I/O. The in-memory backend and the document-store backend share it.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from ...model import CellReply, CellSnapshot, Change, Fence
 
 
 class CellHead(NamedTuple):
-    """The stored state of a cell (a value that only a lock's holder may write), without the cell's key-value entries.
+    """The main record of a cell, a stored value that only a lock's holder may write.
 
-    It consists of the current writer's fencing token, a version number, the value, and the id
-    and reply of the last write.
+    It contains the current writer's fencing token, a version number, the value, and the id and reply of the last write.
+    A cell can also have extra key-value entries, which are not in this record.
     """
 
     fence: Fence
@@ -25,24 +25,21 @@ class CellHead(NamedTuple):
 
 
 class CellPut(NamedTuple):
-    """The outcome of a write to a cell (a value that only a lock's holder may write): the reply for the client, and the
-    data that the engine must store.
-    """
-
-    # `head` is the cell's new state, apart from its key-value entries, which are in `entries`. It is None
-    # if nothing has to be stored.
+    """The decision on a request to write a lock-protected value: what to reply, and what the backend must now store."""
 
     reply: CellReply
+    # The new value with its version and fencing token, or None if there is nothing to store.
     head: CellHead | None = None
+    # The extra key-value entries to store alongside the value. None deletes an entry.
     entries: Mapping[str, bytes | None] = {}
 
 
 def open_cell(head: CellHead | None, fence: Fence) -> tuple[CellReply, CellHead]:
-    """Accept or refuse a request to become the writer of a cell (a value that only a lock's holder may write). Return
-    the reply and the cell's new state.
+    """Accept or refuse a client's request to become the writer of a lock-protected value. Return the reply
+    and the value's new state.
 
-    ``head`` is the cell's stored state, or None for a new cell. ``fence`` holds the caller's fencing token. The request
-    is refused if the cell has seen a newer token.
+    ``head`` is the state stored so far, or None if the value does not exist yet. ``fence`` contains the client's
+    fencing token. The request is refused if a newer token is already stored.
     """
     if head is None:
         return CellReply(True, 1, fence.token, turnstile=fence.turnstile), CellHead(fence)
@@ -67,12 +64,12 @@ def put(
     value: bytes | None,
     changes: Sequence[Change],
 ) -> CellPut:
-    """Decide whether to accept a write to a cell (a value that only a lock's holder may write). Return the reply for
-    the writer, and the cell's new state.
+    """Decide whether to accept a write to a lock-protected value. Return the reply for the writer,
+    and the new state to store.
 
-    ``head`` is the cell's current state. The write is refused unless the writer's ``fence``, which contains its
-    fencing token, and ``version`` equal those in ``head``. If the write is a retry with the same ``op_id``, the
-    earlier reply is returned again.
+    ``head`` is the current state. ``fence`` contains the writer's fencing token, and ``version`` is the version that
+    the writer expects. The write is refused if either differs from the one in ``head``. A retry with the same ``op_id``
+    gets the earlier reply again.
     """
     if head is None:
         return CellPut(CellReply(False))

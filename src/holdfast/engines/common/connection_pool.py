@@ -25,7 +25,7 @@ class PooledConnection(Protocol):
     idle_since: float
 
     def is_fresh(self) -> bool:
-        """Return whether the connection can still be used after it was idle for some time."""
+        """Check whether this idle connection still works, before the pool hands it out again."""
         ...
 
     def close(self) -> None: ...
@@ -66,10 +66,12 @@ class ConnectionPool(Generic[C]):
         return iter(list(self._open))
 
     def take(self, timeout_s: float, *, waits: bool = True, connect_s: float = math.inf) -> C:
-        """Take an idle connection from the pool, or open a new one. If all connections are in use, wait for a free one.
+        """Take an idle connection from the pool, or open a new one.
 
-        Raises `NoFreeConnection` after ``timeout_s`` seconds, and `Misuse` if the pool is closed. With ``waits=False``,
-        a new connection is opened even beyond the pool's size. ``connect_s`` limits the time for opening a connection.
+        If the pool is full and all connections are in use, wait for a free one. If ``waits`` is false, open an extra
+        connection instead. ``connect_s`` is the time limit for opening a connection.
+
+        Raises `NoFreeConnection` after ``timeout_s`` seconds, and `Misuse` if the pool is closed.
         """
         while self.idle:
             try:
@@ -168,7 +170,8 @@ class ConnectionPool(Generic[C]):
         """Wait up to ``timeout_s`` seconds for another thread to return a connection to the
         pool, and take that connection.
         """
-        # The result is None if the pool has room for another connection, which the caller then has to open.
+        # `ticket` will receive a free connection, or None if the pool has room for a new one. After None, the caller
+        # has to open that connection.
         ticket: ThreadQueue[C | None] = ThreadQueue()
         self._waiting.append(ticket)
         self._serve()

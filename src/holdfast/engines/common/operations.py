@@ -1,6 +1,7 @@
-"""Running operations. An operation is a generator that yields requests and is sent the replies; it does no I/O itself.
+"""Runs backend operations that are written as generators.
 
-So the same operation works with the connections of threads (`run`) and of an event loop (`run_async`).
+An operation does no I/O itself. It yields requests, and receives the replies as the result of ``yield``. So the same
+operation works with blocking connections (`run`) and with asyncio connections (`run_async`).
 """
 
 from __future__ import annotations
@@ -34,7 +35,10 @@ def run(operation: Generator[Q, R, T], exchange: Callable[[Q], R]) -> T:
 
 
 async def run_async(operation: Generator[Q, R, T], exchange: Callable[[Q], Awaitable[R]]) -> T:
-    """Run a generator that yields requests: send each request with ``exchange``, and return the generator's result."""
+    """Run the generator ``operation`` to its end, and return its result.
+
+    For each request that it yields, await ``exchange(request)`` and send the reply back into the generator.
+    """
     try:
         requests = next(operation)
         while True:
@@ -59,9 +63,10 @@ def as_operation(request: Request[T]) -> Generator[Sequence[Any], Sequence[Any],
 
 
 def in_batches(operations: Sequence[T]) -> Iterator[Sequence[T]]:
-    """Yield ``operations`` in batches whose members can run together.
+    """Split ``operations`` into batches. The requests of one batch can be sent to the server together.
 
-    The first batch contains only the first operation, which may create something that the others need.
+    The first operation gets a batch to itself, because the others may depend on it. For example, it may create an
+    etcd lease that they share.
     """
     # The first operation runs alone because it may create something that the others need, such as an etcd lease.
     yield operations[:1]
@@ -70,7 +75,9 @@ def in_batches(operations: Sequence[T]) -> Iterator[Sequence[T]]:
 
 
 class ParallelOperations:
-    """Runs several generators that yield requests at the same time, so that their requests can be sent together."""
+    """A group of generators that each yield requests to a server. They are advanced in lockstep, so that their
+    requests can be sent as one batch.
+    """
 
     # The caller sends `requests` to the server and passes the replies to `receive`, and repeats this until `requests`
     # is empty. Then `results` has the result of each generator, or the exception that it raised.
@@ -85,10 +92,9 @@ class ParallelOperations:
         self._advance([(index, None) for index in range(len(self._operations))])
 
     def receive(self, replies: list[Any]) -> None:
-        """Pass each generator its own ``replies``, and resume it.
+        """Take the ``replies`` to one batch of requests, and resume each generator that contributed to the batch.
 
-        The requests of all generators were sent together as one batch, and ``replies`` has the
-        replies to that whole batch.
+        Each generator gets only the replies to its own requests.
         """
         shares: list[tuple[int, list[Any] | None]] = []
         start = 0

@@ -1,4 +1,4 @@
-"""Steps that no signal handler interrupts, because they run in a thread of their own."""
+"""Runs a function in a separate thread, where Python's signal handlers cannot interrupt it."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""The decisions about the queue of one lock, without I/O and without a clock.
+"""Computes how a lock's queue changes when clients join it, leave it or renew their leases.
 
-The queue, the time and an operation determine everything: the next state of the queue, the reply, and the
-notifications. The engine in memory and the document engine both decide by this module.
+The inputs are the queue, the current time and the operation. The outputs are the new queue, the reply and the
+notifications to send. This module does no I/O and reads no clock. The in-memory backend and the
+document-store backend share it.
 """
 
 from __future__ import annotations
@@ -17,16 +18,17 @@ from ...model import NEVER_S, Claim, ClaimStatus, ClaimView, Listed, Signal, Sna
 
 
 class QueueTime(NamedTuple):
-    """The clock readings that an operation on a lock's queue uses to expire leases, start new ones
-    and generate fencing tokens.
+    """The current time, as needed for one update of a lock's queue.
+
+    It is used to expire old leases, start new ones and generate fencing tokens.
     """
 
-    # `now` is the current time; leases that ended before it count as expired. `leases_from` is the start time for new
-    # leases, and is later than `now` if the current time is known only approximately. `token_us` is the wall-clock time
-    # in microseconds, from which new fencing tokens are derived.
-
+    # Leases that ended by this time count as expired. If the current time is uncertain, this is its earliest estimate.
     now: float
+    # New leases start at this time. If the current time is uncertain, this is its latest estimate, so that no lease
+    # is cut short.
     leases_from: float
+    # The wall-clock time in microseconds, from which new fencing tokens are derived.
     token_us: float
 
 
@@ -71,11 +73,12 @@ NO_TOMBSTONES: Mapping[str, Tombstone] = {}
 class QueueChange:
     """One update of a lock's queue, in which clients join, leave or renew their leases.
 
-    The update works on a copy of the queue. It first removes expired entries, and grants the lock to the
-    clients that are next in line.
+    Creating the object copies the queue, removes expired entries and grants the lock to the clients next in line. Its
+    methods then apply operations to the copy.
 
-    There are two results. ``after`` is the new queue, or None if it is empty. ``signals`` lists the notifications to
-    send, as (recipient, notification) pairs; a recipient of None means all clients that watch the queue.
+    Read the outcome from two attributes. ``after`` is the new queue, or None if it is empty. ``signals``
+    lists the notifications to send, as (recipient, notification) pairs. A recipient of None means all
+    clients that watch the queue.
     """
 
     def __init__(

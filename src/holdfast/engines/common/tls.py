@@ -1,4 +1,4 @@
-"""Explains why a certificate is refused that older versions of Python accept."""
+"""Adds advice to TLS errors that are caused by the stricter certificate checks of Python 3.13 and later."""
 
 from __future__ import annotations
 

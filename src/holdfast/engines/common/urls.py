@@ -17,7 +17,10 @@ def is_port(text: str) -> bool:
 
 
 def is_host(text: str) -> bool:
-    """Return whether a text may be a host name or an IP address, and not a misplaced part of a URL."""
+    """Return whether ``text`` looks like a host name or an IP address.
+
+    It must not be empty, or contain whitespace or URL punctuation such as ``/``, ``@`` or ``?``.
+    """
     return text != "" and _NO_HOST.search(text) is None
 
 

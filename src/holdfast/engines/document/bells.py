@@ -1,6 +1,8 @@
-"""Wake other clients through a store that can wait for one document. Each client waits for its own, its *bell*.
+"""Sends notifications between clients through a store that can block until a document changes.
 
-The first line of a bell is a new id, and each further line is a notification. Its client deletes it after reading it.
+Each client has one stored document as its inbox, called its *bell*, and waits for that document to change. Other
+clients append notifications to the bell, one per line. The first line is an id that is new with each write. The owner
+deletes its bell after reading it.
 """
 
 from __future__ import annotations
@@ -19,10 +21,11 @@ ATTEMPTS = 3
 
 
 def ring(ask: Ask, new_id: Callable[[], str], inbox: str, signals: Sequence[Signal]) -> Steps[None]:
-    """Send the notifications ``signals`` to the client whose id is ``inbox``. They are appended to that client's
-    "bell", a stored document that it watches for changes.
+    """Send the notifications ``signals`` to another client, by appending them to a stored document that it watches.
 
-    Errors are ignored, because a client that misses a notification still polls the queues of its locks.
+    ``inbox`` is the recipient's id. ``ask`` makes one call to the store. ``new_id`` returns a unique id for each write.
+
+    Errors are ignored, because a client that misses a notification still polls its locks.
     """
     key, lines = bell_of(inbox), "".join(f"{one.kind} {one.key}\n" for one in signals)
     earlier, version = "", None
@@ -35,7 +38,5 @@ def ring(ask: Ask, new_id: Callable[[], str], inbox: str, signals: Sequence[Sign
 
 
 def signals_in(bell: Document) -> list[Signal]:
-    """Return the lock notifications contained in ``bell``. Each client watches one such stored document, and other
-    clients write to it to wake that client.
-    """
+    """Parse and return the notifications in ``bell``, the stored document that serves as a client's inbox."""
     return [Signal(kind, key) for kind, _, key in (line.partition(" ") for line in bell.text.splitlines()[1:])]

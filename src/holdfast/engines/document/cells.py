@@ -1,4 +1,7 @@
-"""The operations of one client on cells, the stored values that only the holder of a lock may write. No I/O."""
+"""Operations on "cells", the stored values that only a lock's holder may write.
+
+The operations are generators. They yield requests to the document store, and their caller does the I/O.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ If a write is refused, and many others came since the last read, the client cann
 
 
 class Cells:
-    """One client's operations on the cells in a document store."""
+    """One client's access to "cells": values in a document store that only a lock's holder may write."""
 
     def __init__(self, documents: Documents, namespace: str, clock: Callable[[], float]) -> None:
         self._documents = documents
@@ -52,9 +55,8 @@ class Cells:
             outcome = decide(state)
             if may_be_done and not outcome.reply.accepted:
                 raise OutcomeUnknown(
-                    f"it is unknown whether the write to the cell {name} (a lock-protected value) took "
-                    "effect: it was not confirmed, and other clients have written to the cell since, so its "
-                    "result can no longer be checked"
+                    f"it is unknown whether the write to the stored value {name} took effect: no confirmation "
+                    "arrived, and later writes by other clients make it impossible to check"
                 )
             return outcome
 
@@ -69,7 +71,7 @@ class Cells:
         return (yield from self._documents.read(CELL, key_of("cell", self._namespace, name), name, None, until)).state
 
     def drop(self, name: str, until: float) -> Steps[bool]:
-        """Delete a cell, and return whether it existed."""
+        """Delete the lock-protected value called ``name``, and return whether it existed. ``until`` is the deadline."""
         yield from self._documents.prepare(until)
         key = key_of("cell", self._namespace, name)
         self._cells.pop(key, None)

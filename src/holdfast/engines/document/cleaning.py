@@ -1,4 +1,6 @@
-"""When a document is certainly not needed any more, for stores that can delete old documents by themselves."""
+"""Computes how long each of holdfast's stored documents must be kept, for databases that can
+expire old data themselves.
+"""
 
 from __future__ import annotations
 
@@ -14,8 +16,8 @@ def keep_s(key: str, text: str) -> float | None:
 
     ``key`` and ``text`` are the document's key and JSON content. Stores that expire documents by themselves use this.
     """
-    # Every lease renewal rewrites the document that stores the lock's queue. So if that document has not been written
-    # for longer than the longest TTL in it, all its leases have expired.
+    # Keep a lock's queue for the longest lease TTL in it, plus a margin. Every renewal rewrites the queue, so all its
+    # leases have expired if it goes unwritten for that long.
     if key.startswith(("bell.", "probe.")):
         return SPARE_S
     if not key.startswith("queue."):

@@ -1,4 +1,7 @@
-"""The operations of one client on the queues of locks, as generators that yield calls of the store. No I/O."""
+"""Reads and updates the queues of locks in a document store, such as a DynamoDB table, for one client.
+
+The operations are generators. They yield requests to the store, and their caller does the I/O.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,11 @@ REST_WITHOUT_CLOCK_S = 3600.0
 
 
 class DocumentClient:
-    """One client of a document store. Its methods work on the queues of locks, and `cells` on stored values."""
+    """One client's operations on the locks that are kept in a document store.
+
+    Its methods read and update each lock's queue of holders and waiters. The attribute ``cells`` has the operations on
+    values that those locks protect.
+    """
 
     def __init__(self, environment: Environment, namespace: str, inbox: str, nudge: Callable[[float], None]) -> None:
         self.inbox = inbox
@@ -51,16 +58,21 @@ class DocumentClient:
         """Update a lock's queue in the document store: apply the function ``operate`` to the queue, save the change,
         and return what ``operate`` returned.
 
-        ``turnstile`` identifies the lock, and ``until`` is the deadline.
+        ``turnstile`` identifies the lock, and ``until`` is the deadline. Set ``is_urgent`` if other clients are
+        waiting for this change.
+
+        Pass ``told`` to be notified when this client's lock requests change later. It is a function that takes the
+        result of ``operate``, and returns the current status of each request by id.
+
+        ``marks`` is for stores without a clock. It saves the time at which this machine first saw each lease. A later
+        caller can then treat the lease as expired once a full lease length has passed without a renewal.
         """
-        # `told` is a function that extracts the statuses of this client's lock requests, by id, from the result of
-        # `operate`. The queue is then watched for changes to those requests. If `marks` is true, the time at which this
-        # machine first saw each lease is stored with the queue, so that later callers can tell when the lease expires.
-        # Set `is_urgent` if other clients are waiting for this change.
         yield from self._documents.prepare(until)
         key = self._key(turnstile)
 
-        timed: QueueState | None = None  # the queue's state just before the store's clock was last read, if it was
+        # This method may have to read the store's clock. It then first saves the queue's state in `timed`, to know
+        # later that the clock reading is newer than that state.
+        timed: QueueState | None = None
 
         def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, tuple[T] | None]:
             before = state or QueueState(None)
@@ -69,9 +81,10 @@ class DocumentClient:
             reply = operate(change, may_be_done)
             is_first_token = change.last_token and not before.last_token
             if is_first_token and self._documents.has_clock and (state is None or state is not timed):
-                # A document's first fencing token is derived from the store's clock, and must exceed all tokens from
-                # earlier, deleted documents of this lock. So only create an empty document for now. The caller then
-                # reads the clock and tries again.
+                # The first fencing token in a newly stored queue comes from the store's clock. It must exceed
+                # all tokens from before the queue was last deleted. A clock reading is sure to be late enough
+                # only if it is taken after the new queue exists. So store an empty queue now; the caller then
+                # reads the clock and retries.
                 return Outcome(before, None)
             if not change.changed and not (marks and self._lacks_marks(before)):
                 return Outcome(state, (reply,))
@@ -105,8 +118,8 @@ class DocumentClient:
             queue = self._queues.queue(key)
             self.news.add(turnstile, told(reply), queue)
             if self._queues.queue(key) is not queue:
-                # `news` turns changes of the lock's queue into notifications for this client. It missed a change that
-                # another thread made to the cached queue during the call of `add`, so give it the current queue.
+                # Another thread changed the cached queue in the meantime. Show `news` the current queue, so that it
+                # does not miss a notification for this client.
                 self.news.observe(turnstile, self._queues.queue(key))
         return reply
 
@@ -136,9 +149,10 @@ class DocumentClient:
         return any(self._documents.timing.first_seen(entry) != entry.first_seen for entry in entries)
 
     def page(self, after: str, most: int, until: float) -> Steps[tuple[list[Listed], str]]:
-        """Return one page of a listing of all lock queues, and the cursor for the next page.
+        """List the locks that are in use, one page at a time. Return the page and the cursor for the next one.
 
-        ``after`` is the cursor: the key of the last document on the previous page. At most ``most`` documents are read.
+        ``after`` is the cursor returned with the previous page. ``most`` is the maximum number of locks to read.
+        ``until`` is the deadline.
         """
         # The returned cursor is the empty string if this is the last page.
         yield from self._documents.prepare(until)
@@ -167,39 +181,49 @@ class DocumentClient:
         yield from self._documents.ask(until, "read", LAYOUT_KEY)
 
     def watch(self, turnstile: Turnstile, until: float) -> Steps[None]:
-        """Notify this client from now on whenever a client joins or leaves a queue."""
+        """Subscribe to notifications about anyone joining or leaving the queue of a lock.
+
+        ``turnstile`` identifies the lock. ``until`` is the deadline for the first read of its queue.
+        """
         yield from self._documents.prepare(until)
         yield from self.look(turnstile, until)
         self.news.watch(turnstile, self._queues.queue(self._key(turnstile)))
 
     def look(self, turnstile: Turnstile, until: float) -> Steps[None]:
-        """Read the current holders and waiters of the lock ``turnstile`` from the document store, and notify this
-        client if they have changed. ``until`` is the deadline for the read.
+        """Poll a lock once: read its holders and waiters from the store, and generate notifications for any changes.
+
+        ``turnstile`` identifies the lock, and ``until`` is the deadline.
         """
         key = self._key(turnstile)
         known = yield from self._documents.read(QUEUE, key, turnstile.address, self._queues.get(key), until)
         self._keep_queue(key, turnstile, known)
 
     def receive(self, turnstile: Turnstile, found: Document) -> None:
-        """Update the cached queue of a lock from the document ``found``, which a watch on the store has delivered."""
+        """Update the cached copy of a lock's queue, after the database has reported a change to it.
+
+        ``turnstile`` identifies the lock. ``found`` is the reported document, which contains the queue as JSON.
+        """
         key, now = self._key(turnstile), self._clock()
         before = self._queues.get(key)
         known = from_text(
             QUEUE, turnstile.address, found.text, found.version, self._queues.state(key), self._documents.timing
         )
         if before is None or before.version is None or known.writes > before.writes:
-            # Update the cached queue only if the document that was received is newer.
+            # Reports can arrive late, so replace the cached queue only if the reported one is newer.
             self._keep_queue(key, turnstile, known._replace(asked_at=now, answered_at=now))
 
-    def rest_at(self) -> float:
-        """Return the time at which the stored document of an unused lock is next due to be deleted by `clear_away`."""
+    def next_cleanup_at(self) -> float:
+        """Return when `clear_away` should next be called to delete an empty lock queue from the store.
+
+        A queue is deleted only after it has been empty for a while.
+        """
         rest_s = REST_S if self._documents.has_clock else REST_WITHOUT_CLOCK_S
         return self._queues.empty_since() + rest_s
 
     def clear_away(self, until: float) -> Steps[None]:
-        """Delete the stored document of one lock queue that became empty when this client left it.
+        """Delete one empty lock queue from the store: the one that this client has known to be empty for longest.
 
-        The document is kept if another client has used the queue since.
+        The queue is kept if another client has used it in the meantime. ``until`` is the deadline.
         """
         key = self._queues.pop_empty()
         if key is None:
@@ -209,9 +233,9 @@ class DocumentClient:
             return
         if any(one.until > moment.now for one in known.state.tombstones.values()):
             return
-        # Deleting the queue's document discards its last fencing token, and the next token is then derived from
-        # the current time. So that tokens never decrease, delete the document only when every clock is certain
-        # to be past the last token.
+        # Fencing tokens are based on timestamps in microseconds. Once the queue is deleted, its next token comes
+        # from the current time alone. Tokens must never decrease, so delete the queue only when every clock shows a
+        # later time than its last token.
         if self._documents.has_clock:
             passed_us = moment.now * 1e6
         else:

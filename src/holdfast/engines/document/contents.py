@@ -1,4 +1,4 @@
-"""The texts of documents: JSON that people can read, with the state of one queue or one cell."""
+"""Converts a lock's queue, or a lock-protected value, to and from the human-readable JSON document that stores it."""
 
 from __future__ import annotations
 
@@ -67,9 +67,9 @@ class Known(NamedTuple, Generic[S]):
         """
         overlaps = self.asked_at <= other.answered_at and other.asked_at <= self.answered_at
         if overlaps and self.version is not None and other.version is not None:
-            # The two copies were fetched by overlapping requests, so only their write counts can tell which is
-            # newer. Other copies are compared by time, because the document may have been deleted between the
-            # requests, which resets its count.
+            # The two requests for this document overlapped, so their times do not show which got the newer content.
+            # Compare the document's write counter instead. Otherwise time is the safer guide, because deleting a
+            # document resets its counter.
             return self.writes > other.writes
         return self.asked_at > other.asked_at
 
@@ -79,29 +79,29 @@ class Format(NamedTuple, Generic[S]):
     document (``dump``) and back (``load``).
     """
 
-    # The arguments of `load` include the parsed JSON and this client's cached earlier version of the same state, or
-    # None if it has not cached one.
-
     dump: Callable[[S, Timing], dict[str, Any]]
+    # The first argument of `load` is a document's parsed JSON. The second is the content that this client had cached
+    # for that document before, or None.
     load: Callable[[dict[str, Any], S | None, Timing], S]
 
 
 def to_text(form: Format[S], name: str, state: S, writes: int, recent: tuple[str, ...], timing: Timing) -> str:
-    """Serialize ``state`` as the JSON text of a stored document. ``state`` is either a lock's queue or a lock-protected
-    value, and ``form`` is the matching format.
+    """Serialize ``state``, a lock's queue or a lock-protected value, as a JSON document.
 
-    ``writes`` is the number of writes to the document so far, and ``recent`` has the ids of the latest ones.
+    ``form`` has the function that encodes this kind of state. ``name`` is the name of the lock or value. ``writes``
+    counts the writes to the document, and ``recent`` lists the ids of the last few writes. ``timing`` converts this
+    client's clock readings to stored timestamps.
     """
     fields = {"layout": LAYOUT, "name": name, "writes": writes, "recent": recent[-RECENT:], **form.dump(state, timing)}
     return json.dumps(fields, separators=(",", ":"))
 
 
 def from_text(form: Format[S], name: str, text: str, version: Any, known: S | None, timing: Timing) -> Known[S]:
-    """Parse ``text``, the JSON document that stores a lock's queue or a lock-protected value. Return its content and
-    version, for the client to cache.
+    """Parse the JSON document ``text``, and return its content together with its ``version``, ready for caching.
 
-    ``name`` is the name of the lock or value, and ``form`` knows how to decode that kind of document. ``version`` is
-    the document's version in the store. ``known`` is the content that this client had cached before, or None.
+    The document stores a lock's queue or a value, and ``name`` is the name of that lock or value. ``form`` has the
+    function that decodes it. ``known`` is the previously cached content, or None. It shows which leases this client has
+    seen before, and ``timing`` works out when they expire.
     """
     try:
         fields = json.loads(text)
@@ -115,13 +115,15 @@ def from_text(form: Format[S], name: str, text: str, version: Any, known: S | No
         raise other_layout(f"the stored document for the lock or value {name}", layout, LAYOUT)
     if fields["name"] != name:
         raise HoldfastError(
-            f"the names {name} and {fields['name']} map to the same key in the document store: use another name"
+            f"two locks or values, named {name} and {fields['name']}, map to the same key in the database: "
+            "use another name for one of them"
         )
     return Known(form.load(fields, known, timing), version, fields["writes"], tuple(fields["recent"]))
 
 
 def name_in(text: str) -> str:
-    """Return the ``name`` field of a stored JSON document: the name of the lock or cell (stored value) that it holds.
+    """Return the name of the lock or value that is stored in the JSON document ``text``.
+
     Return '' if holdfast did not write the document.
     """
     try:

@@ -1,10 +1,14 @@
-"""Reading and changing single documents, as generators that yield calls of the store. They do no I/O themselves.
+"""Reads and updates single documents in a store by compare-and-swap.
 
-Every operation reads a document, decides what the next one is, and writes that if nobody else wrote meanwhile.
-Otherwise it begins again. So the same text runs in threads, on an event loop and in the simulator.
+An update reads a document, computes its new content, and writes it only if nobody else has written in between.
+Otherwise it starts again.
 
-A write whose reply was lost may have been executed, and a client library may have sent it twice. Then it looks like the
-write of another client. So each write has a new id, and the document contains those of the last writes.
+The operations are generators that yield requests to the store, and do no I/O themselves. So the same code runs in
+threads, on an event loop and in the simulator.
+
+A write may succeed although its reply is lost, and a client library may send it twice. The writer could then
+mistake its own write for another client's. To prevent that, each write has a unique id, and each document lists
+the ids of its latest writes.
 """
 
 from __future__ import annotations
@@ -50,8 +54,9 @@ class Outcome(NamedTuple, Generic[S, T]):
 
 
 class Environment(NamedTuple):
-    """What a document store's client needs from its surroundings: clocks, random numbers and
-    ids, and the store's limits.
+    """The dependencies and settings that are passed to a document store's client.
+
+    They include clocks, sources of random numbers and ids, and the store's limits on document size and write rate.
     """
 
     clock: Callable[[], float]
@@ -68,7 +73,10 @@ class Environment(NamedTuple):
 
 
 class Documents:
-    """One client's access to the documents of a store, whatever they contain."""
+    """A helper with which one client reads JSON documents from a database, and updates them by compare-and-swap.
+
+    It works the same for every kind of document, such as a lock's queue or a lock-protected value.
+    """
 
     def __init__(self, environment: Environment, inbox: str) -> None:
         self.timing: Timing = ObservedTime(environment.clock, environment.wall, environment.machine)
@@ -83,7 +91,9 @@ class Documents:
 
     @property
     def has_clock(self) -> bool:
-        """Whether the store tells the time. This is known after `prepare`."""
+        """Whether the database has a clock that clients can read to decide when leases expire. This is known
+        only after `prepare` has run.
+        """
         return isinstance(self.timing, StoreClock)
 
     def ask(self, until: float, method: str, *args: Any) -> Steps[Any]:
@@ -107,8 +117,10 @@ class Documents:
                 return reply
 
     def prepare(self, until: float) -> Steps[None]:
-        """Prepare the document store for a request: check its data format on first use, and read its clock again when
-        the last reading is stale.
+        """Get ready to send a request to the document store. ``until`` is the deadline.
+
+        On first use, check the store's data format. Also read the server's clock if there is no recent reading, because
+        lease expiry is measured by that clock.
         """
         if not self._is_ready:
             yield from check_store(functools.partial(self.ask, until), self._environment.new_id)
@@ -118,7 +130,11 @@ class Documents:
             yield from self.read_clock(until)
 
     def read_clock(self, until: float) -> Steps[None]:
-        """Read the store's clock, if it has one, and judge leases by it from now on."""
+        """Ask the store for its current time. If it reports one, use its clock from now on to
+        decide when leases expire.
+
+        ``until`` is the deadline for the request.
+        """
         sent = self._clock()
         told: float | None = yield from self.ask(until, "time")
         if told is not None:
@@ -127,7 +143,11 @@ class Documents:
             self.timing = clock
 
     def read(self, form: Format[S], key: str, name: str, known: Known[S] | None, until: float) -> Steps[Known[S]]:
-        """Read the document ``key``. ``known`` is the cached copy of it, if any."""
+        """Read the document ``key`` from the store by the deadline ``until``, and return it decoded.
+
+        ``form`` decodes the document. ``name`` is the name of the lock or value that it should contain. ``known`` is
+        the previously cached copy, or None; it shows which leases this client has seen before.
+        """
         asked_at = self._clock()
         found: Document | None = yield from self.ask(until, "read", key)
         if found is None:
@@ -139,9 +159,9 @@ class Documents:
     def _write(self, key: str, text: str, version: Any, until: float) -> Steps[Any]:
         if len(text) > self._environment.most_bytes:
             raise Misuse(
-                f"the document {key} would have {len(text):,} bytes, but this store allows at most "
-                f"{self._environment.most_bytes:,}: let fewer clients wait for the same lock or, if the "
-                "document holds a cell's value, keep less data in the cell"
+                f"the stored data for {key} would have {len(text):,} bytes, but this store allows at most "
+                f"{self._environment.most_bytes:,}: if this is a lock, let fewer clients wait for it, because "
+                "each one takes up space; if it is a value, write less data"
             )
         if every_s := self._environment.write_every_s:
             early_s = self._written_at.get(key, -every_s) + every_s - self._clock()
@@ -165,11 +185,14 @@ class Documents:
         is_newest: bool = False,
         is_urgent: bool = False,
     ) -> Steps[T]:
-        """Update the document ``key`` by compare-and-set, and retry with the new content if another
-        client has changed it first.
+        """Update the document ``key`` by compare-and-swap. If another client changes it first, retry
+        until the deadline ``until``.
 
-        ``decide`` computes the new state and the result to return from the current state. ``known`` is the cached copy
-        of the document, if any, and ``keep`` is called to cache a newer one. ``form`` converts between state and text.
+        ``decide`` is called with the document's current state. It returns the new state, and a result for
+        this method to return. ``form`` converts between that state and JSON. ``name`` is the name of the
+        lock or value in the document.
+
+        ``known`` is the cached copy of the document, or None. ``keep`` is called to cache each newer copy.
         """
         if known is None:
             known, is_newest = (yield from self.read(form, key, name, None, until)), True
@@ -206,7 +229,9 @@ class Documents:
             try:
                 known, is_newest = (yield from self.read(form, key, name, known, until)), True
             except Unavailable as error:
-                if attempts:  # even a write that was refused may have been executed, if it was sent twice
+                # Even a refused write may have taken effect. If the client library sent it twice, the first copy may
+                # have succeeded and caused the second to be refused.
+                if attempts:
                     raise unanswered or OutcomeUnknown(*error.args) from error
                 raise
             keep(known)
@@ -215,15 +240,18 @@ class Documents:
                     yield from self._ring(attempts[id].signals, until)
                     return attempts[id].reply
             if attempts and known.version != before.version:
-                # A document lists the ids of its last `RECENT` writes only. If it was written more often than that
-                # since our attempt, our write may have succeeded although its id is not listed.
+                # Only the ids of the last `RECENT` writes are stored. If more writes followed our attempt, its id may
+                # have dropped off the list, so we cannot rule out that it succeeded.
                 may_be_done |= not before.writes < known.writes <= before.writes + RECENT
             if self._clock() >= until:
                 why = f"{name} could not be changed in time: the store is slow, or many clients write to it at once"
                 raise unanswered or (OutcomeUnknown if may_be_done else Unavailable)(why)
 
     def _ring(self, signals: Sequence[tuple[str | None, Signal]], until: float) -> Steps[None]:
-        """Wake the clients that wait for notifications. Errors are ignored."""
+        """Send notifications to other clients, if the store can wake them. Errors are ignored.
+
+        ``signals`` is a list of (recipient's id, notification) pairs. ``until`` is the deadline.
+        """
         if not self._environment.waits:
             return
         for inbox in dict.fromkeys(inbox for inbox, _ in signals if inbox and inbox != self._inbox):

@@ -1,4 +1,8 @@
-"""Locks and cells on any store that can compare and swap. Each queue, and each cell, is one small document."""
+"""A backend that works on any database with compare-and-swap.
+
+It stores each lock's queue of holders and waiters as one small document. Each value that a lock
+protects is another document.
+"""
 
 from __future__ import annotations
 
@@ -67,8 +71,8 @@ class DocumentEngine:
             token_survives_failover=True,
             token_source="a counter in each document, or the time in µs",
             min_ttl_s=max(0.05, 10 * store.write_every_s),
-            # A user's value may take up only 3/8 of the maximum document size. Base64 encoding makes it longer, and the
-            # document also needs room for the key-value entries that are stored with it.
+            # One document must fit both a user's value and any extra key-value entries that the user adds to it. So the
+            # value gets half of the space. Base64 leaves 3/4 of that half for data, which makes 3/8.
             max_value_bytes=max(0, store.most_bytes - 4096) * 3 // 8,
         )
 
@@ -86,9 +90,9 @@ class DocumentEngine:
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
         def body(client: DocumentClient, until: float) -> Steps[ClaimStatus]:
             yield WriteTurn(turnstile.address, is_urgent=False)
-            # If the store has no clock, a client must watch a lease for its whole length to know that it has expired. A
-            # `nowait` caller does not stay that long. So `marks` makes it record in the store when it first saw the
-            # holder's lease, and later callers count from that time.
+            # Some stores cannot report the time. A lease there counts as expired only after a client has seen it go
+            # unrenewed for its whole length. A `nowait` caller does not stay that long. So `marks=nowait` below saves
+            # the time at which this machine first saw the lease, and later callers count from then.
             status = yield from client.change_queue(
                 turnstile,
                 lambda change, _: change.enter(claim, nowait),

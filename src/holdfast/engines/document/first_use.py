@@ -1,4 +1,8 @@
-"""Check that a store is fit for locks: its documents have this release's layout, and it honours conditions."""
+"""Checks on first use that a database is safe for storing locks.
+
+Its data must be in the format that this release of holdfast uses, and it must enforce conditional
+writes (compare-and-swap).
+"""
 
 from __future__ import annotations
 
@@ -22,8 +26,9 @@ def check_store(ask: Ask, new_id: Callable[[], str]) -> Steps[None]:
     if found is None:
         if not (yield from _honours_conditions(ask, new_id)):
             raise Unsupported(
-                "this store ignores the condition of a write or a deletion (compare and swap), so two clients could "
-                "get the same lock: use another store, or a newer release of it"
+                "this store does not enforce compare-and-swap (it ignores the condition on conditional "
+                "writes or deletions), so two clients could get the same lock: use another store, or a newer "
+                "release of it"
             )
         # Record the version of holdfast's data layout in the store. It does no harm if another client does so first.
         yield from ask("write", LAYOUT_KEY, f'{{"layout":{LAYOUT},"id":"{new_id()}"}}', None)

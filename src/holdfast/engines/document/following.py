@@ -1,4 +1,6 @@
-"""Following queues by the watch of a store, so that a client need not read them from time to time."""
+"""Subscribes to changes in the queues of locks, on databases that can push changes. This saves the
+client most of its polling.
+"""
 
 from __future__ import annotations
 
@@ -51,8 +53,9 @@ class Following:
         key = self._key_of(turnstile)
         if self._followed.pop(key, None) is None:
             return
-        # Remember the queue for a while, so that late reports of its changes are still processed. If the client
-        # subscribes again soon, the store may reuse the old watch, and would not report those changes a second time.
+        # Keep handling reports about this lock for a while. The database subscription may stay open, and be reused
+        # if the client waits for the lock again. A change that was ignored in between would not be reported again,
+        # so the client would miss it.
         self._left[key] = turnstile
         while len(self._left) > LEFT_KEPT:
             self._left.popitem(last=False)
@@ -65,6 +68,6 @@ class Following:
             self._receive(turnstile, document)
 
     def close(self) -> None:
-        """Close the watch through which the document store reports changes to this client, if there is one."""
+        """Close this client's subscription to changes in the document store. Do nothing if it has none."""
         if self._watch is not None:
             self._watch.close()

@@ -1,4 +1,6 @@
-"""What `holdfast doctor` reads from a store of documents. It changes nothing."""
+"""Collects facts for `holdfast doctor` about a database that stores locks as documents, such as MySQL. Nothing
+is written to the database.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Waiting in line with the help of a store's advisory locks.
+"""Uses a database's advisory locks, such as MySQL's GET_LOCK, to wake clients that wait for a holdfast lock.
 
-Each waiting client holds a name, and waits for the name of the client just ahead of it. So when a client leaves,
-exactly the next one wakes up, however many wait. This only says when to look: the document of the queue decides who has
-the lock.
+Each waiting client holds an advisory lock of its own, and blocks on the advisory lock of the client just ahead. So when
+a client leaves, only the next one wakes up, however many are waiting.
+
+Waking up only tells a client to read the stored queue again. That queue alone decides who holds the holdfast lock.
 """
 
 from __future__ import annotations
@@ -42,13 +43,10 @@ class LinePlace(NamedTuple):
 
 
 class Line:
-    """A background thread that waits, on a database advisory lock, until the client just ahead in a
-    lock's queue leaves the queue.
-    """
+    """A background thread that wakes a waiting client when the client just ahead of it leaves the queue.
 
-    # `connect` opens a database connection for advisory locks. `ahead` takes the id of an entry in a lock's queue, and
-    # returns the id of the entry just before it, or '' if the given entry is no longer waiting. `look` reads a lock's
-    # queue again, and notifies the client if it has changed.
+    The thread blocks on a database advisory lock, which the client ahead releases when it leaves.
+    """
 
     def __init__(
         self,
@@ -56,8 +54,12 @@ class Line:
         ahead: Callable[[Turnstile, str], str],
         look: Callable[[Turnstile], None],
     ) -> None:
+        # `connect` opens a database connection for advisory locks.
         self._connect = connect
+        # Given a lock and a request's id, `ahead` returns the id of the request just ahead in the lock's queue. It
+        # returns '' if the given request already holds the lock or has left.
         self._ahead = ahead
+        # `look` reads a lock's queue again, and generates notifications for any changes.
         self._look = look
         self._mutex = threading.RLock()  # reentrant, because a signal handler may release a lock
         self._place: LinePlace | None = None
@@ -71,10 +73,11 @@ class Line:
         self._thread: threading.Thread | None = None
 
     def join(self, turnstile: Turnstile, claim_id: str) -> bool:
-        """Ask the background thread to wait for the client just ahead of this one to leave the lock queue
-        ``turnstile``. ``claim_id`` identifies this client's entry in that queue.
+        """Start waiting in the background for the client just ahead of this one to leave a lock's queue.
 
-        This method does not block. It returns False if the thread is already busy waiting for a different entry.
+        ``turnstile`` identifies the lock. ``claim_id`` is this client's entry, which is already in the queue.
+
+        This method does not block. It returns False if the background thread is already busy with a different entry.
         """
         with self._mutex:
             if self._place is not None:
@@ -87,8 +90,9 @@ class Line:
             return True
 
     def leave(self, claim_id: str) -> None:
-        """Handle the departure of this client's entry ``claim_id`` from a lock's queue: release its database advisory
-        lock, which wakes the next client in the queue.
+        """Wake the next client in a queue, now that this client's entry ``claim_id`` has left it.
+
+        The next client is blocked on a database advisory lock that this client holds, so release that lock.
         """
         with self._mutex:
             if self._place is None or self._place.claim_id != claim_id:
@@ -147,8 +151,8 @@ class Line:
             self._locks.wait(place.claim_id, ahead, SLICE_S)
             self._look(place.turnstile)
             if monotonic() - began < SLICE_S / 2 and self._ahead(*place) == ahead:
-                # The wait ended early although the same client is still ahead in the queue. So that client holds no
-                # advisory lock to wait on: it takes one only when it starts waiting itself. Poll instead.
+                # The wait ended early, but the client ahead is still in the queue. So that client holds no advisory
+                # lock to block on; clients take one only when they have to wait. Fall back to polling.
                 with contextlib.suppress(queue.Empty):
                     self._left.get(min(SLICE_S, LEAST_PAUSE_S + GROWTH * (monotonic() - since)))
 

@@ -1,4 +1,7 @@
-"""The connections of one client to a store of documents, for threads and for an event loop."""
+"""Connects one client to a database that stores locks as JSON documents.
+
+`DocumentLink` is for threaded code, and `AsyncDocumentLink` is for asyncio.
+"""
 
 from __future__ import annotations
 
@@ -52,9 +55,10 @@ CLOSE_S = 1.0
 
 
 def call_store(store: DocumentStore, call: Call, timeout_s: float) -> Any:
-    """Execute ``call``, a method name with arguments, on a document store.
+    """Execute ``call``, a method name with arguments, on a document store, and return the result.
 
-    Return the result. A `HoldfastError` or `OSError` is not raised, but converted into an exception that is returned.
+    If the method raises a `HoldfastError`, return that exception instead of raising it. An `OSError` is returned as
+    `OutcomeUnknown` for a write or deletion, and otherwise as `Unavailable`.
     """
     method = functools.partial(getattr(store, call.method), *call.args, timeout_s)
     try:
@@ -116,27 +120,29 @@ class DocumentLink:
         if self._closed:
             raise Misuse("this client is closed")
         reply: T = self._run(functools.partial(request.body, self.client), timeout_s)
-        if request.op == "leave" and not self._threads and self.client.rest_at() <= clock.now():
+        if request.op == "leave" and not self._threads and self.client.next_cleanup_at() <= clock.now():
             self._clear_away(timeout_s)
         return request.parse(reply)
 
     def _clear_away(self, timeout_s: float) -> None:
-        """If this client has left the queue of a lock empty, delete the document that stored that queue. Errors from
-        the document store are ignored.
+        """Delete a lock's queue from the store if the queue became empty when this client left. Errors
+        from the store are ignored.
         """
         with contextlib.suppress(HoldfastError):
             self._run(self.client.clear_away, timeout_s)
 
     def _run(self, operation: Callable[[float], Steps[T]], timeout_s: float) -> T:
-        """Run ``operation``, a generator function that yields calls to the document store and pauses, with a time limit
-        of ``timeout_s`` seconds. Return its result.
+        """Run the generator function ``operation`` with a time limit of ``timeout_s`` seconds, and return its result.
+
+        The generator yields steps, such as "call the store" or "sleep", and this method carries them out.
         """
         until = clock.now() + timeout_s
 
         def exchange(step: Step) -> Any:
             left_s = until - clock.now()
             if isinstance(step, WriteTurn):
-                # Wait for other threads for at most half of the remaining time, to leave the rest for the write itself.
+                # Threads take turns writing to a lock's queue. Wait for this thread's turn for at most half of the
+                # remaining time, to leave the rest for the write itself.
                 return turn.enter_context(self._turns.take(step.address, left_s / 2, is_urgent=step.is_urgent))
             if isinstance(step, Pause):
                 return time.sleep(max(0.0, min(step.pause_s, left_s)))
@@ -149,8 +155,8 @@ class DocumentLink:
         until = clock.now() + timeout_s
         replies: list[Any] = [None] * len(requests)
         numbers = iter(range(len(requests)))
-        # This mutex cannot deadlock with a signal handler: it is held only for one `next(numbers)`,
-        # during which no handler runs.
+        # This mutex cannot deadlock with a signal handler. It is held only for `next(numbers)`, a C call that does not
+        # run Python's signal handlers.
         mutex = threading.Lock()
 
         def send() -> None:
@@ -201,20 +207,21 @@ class DocumentLink:
         """
         client = self.client
         while not self._closed and client is self.client:
-            # Other threads compare against `_sleeps_until` to decide whether to wake this thread. Set it to "never"
-            # while the next line computes the real time, so that no wake-up is missed.
+            # Other threads wake this one only for a poll that is due before `_sleeps_until`. Set it to "never" while
+            # the real time is computed, so that any poll scheduled meanwhile causes a wake-up.
             self._sleeps_until = NEVER_S
-            self._sleeps_until = until = min(client.news.next_at(), client.rest_at())
+            self._sleeps_until = until = min(client.news.next_at(), client.next_cleanup_at())
             with contextlib.suppress(queue.Empty):
                 self._nudges.get(None if until == NEVER_S else max(0.0, until - clock.now()))
             for turnstile in client.news.due():
                 self._look_at(turnstile)
-            if client.rest_at() <= clock.now():
+            if client.next_cleanup_at() <= clock.now():
                 self._clear_away(LOOK_S)
 
     def _look_at(self, turnstile: Turnstile) -> None:
-        """Read the queue of the lock ``turnstile`` from the document store once, and notify this client of any changes
-        in it. Errors are logged, not raised.
+        """Poll a lock once: read its queue from the store, and generate notifications for any changes.
+
+        ``turnstile`` identifies the lock. Errors are logged, not raised.
         """
         try:
             self._run(functools.partial(self.client.look, turnstile), LOOK_S)
@@ -226,8 +233,10 @@ class DocumentLink:
             )
 
     def _receive(self, turnstile: Turnstile, document: Document | None) -> None:
-        """Handle a change notification for the document that stores a lock's queue. If ``document`` is None (it was
-        deleted), read the queue from the store again.
+        """Handle the store's report that a lock's queue has changed.
+
+        ``document`` is the queue's new content, or None if the queue was deleted. A deletion has no version to show
+        whether it is still current, so in that case read the queue again.
         """
         if document is None:
             self._look_at(turnstile)
@@ -255,7 +264,7 @@ class DocumentLink:
 
     def close(self) -> None:
         until = clock.now() + CLOSE_S
-        while not self._closed and self.client.rest_at() <= clock.now() < until:
+        while not self._closed and self.client.next_cleanup_at() <= clock.now() < until:
             self._clear_away(until - clock.now())
         self._closed = True
         self._nudges.put(None)
@@ -281,8 +290,8 @@ class AsyncDocumentLink:
         self._store = store
         self._is_async = hasattr(store, "read_async")
         if self._is_async:
-            # Some stores wake a waiting client through an advisory lock in the database. Turn that off, because waiting
-            # for such a lock would block the event loop.
+            # Do not block on a database advisory lock to learn when it is this client's turn, because that would block
+            # the event loop. The client polls the lock's queue instead.
             self._link.client.news.line = None
         self._turns: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         self._at_once = asyncio.Semaphore(AT_ONCE)
@@ -320,10 +329,11 @@ class AsyncDocumentLink:
             return request.parse(await run_async(request.body(self._link.client, until), exchange))
 
     async def _take_turn(self, address: str, timeout_s: float, turn: contextlib.ExitStack) -> None:
-        """Acquire the in-process mutex that lets only one task at a time change the queue of the lock ``address``. The
-        mutex is released when the `ExitStack` ``turn`` is closed.
+        """Wait until no other task of this client is changing the queue of the lock ``address``. Then keep the others
+        out until ``turn`` is closed.
 
-        If it is not free within ``timeout_s`` seconds, return without it.
+        After ``timeout_s`` seconds, return anyway. The caller need not know, because taking turns only avoids write
+        conflicts and is not needed for correctness.
         """
         lock = self._turns.setdefault(address, asyncio.Lock())
         with contextlib.suppress(TimeoutError):

@@ -32,7 +32,8 @@ def key_of(kind: str, namespace: str, name: str) -> str:
 
     An example is ``queue.main.lock-invoice-42.f2d…``.
     """
-    # `kind` is "queue" or "cell". The last part is a hash of the name, so different names have different keys.
+    # `kind` is "queue" for a lock, or "cell" for a stored value. The key ends in a hash of `name`, so that
+    # different names get different keys.
     return f"{kind}.{space(namespace)}.{_readable(name)}.{_digest(name, 15)}"
 
 

@@ -1,8 +1,10 @@
-"""What one client wants to hear about: its places in queues, and the groups that it watches. No I/O.
+"""Detects changes in the locks that one client holds or waits for, and in the groups that it watches. No I/O.
 
-A store sends no notifications. So a client reads the documents of its queues from time to time, and compares. The first
-in line reads most often. The others read less often the more clients are ahead of them, so that a long queue costs the
-store hardly more than a short one.
+A plain document store sends no notifications. So the client polls the queue of each lock, and compares it
+with what it saw last time.
+
+The first waiter in a queue polls most often. The further back a waiter is, the less often it polls. A long queue
+therefore costs the store hardly more than a short one.
 """
 
 from __future__ import annotations
@@ -80,7 +82,7 @@ class QueueFollower(Protocol):
     """The interface of objects that watch the queues of locks and notify a client when they change."""
 
     def follow(self, turnstile: Turnstile) -> None:
-        """Start to notify this client of the changes of a lock's queue."""
+        """Subscribe to changes in a lock's queue. ``turnstile`` identifies the lock."""
         ...
 
     def unfollow(self, turnstile: Turnstile) -> None:
@@ -89,8 +91,8 @@ class QueueFollower(Protocol):
 
 
 class WakingLine(Protocol):
-    """The interface of a helper that wakes a client waiting for a lock as soon as the client directly ahead of
-    it leaves the lock's queue.
+    """The interface for waking a lock's waiters one at a time. When a client leaves the lock's queue, the
+    client behind it wakes up.
     """
 
     def join(self, turnstile: Turnstile, claim_id: str) -> bool:
@@ -100,7 +102,9 @@ class WakingLine(Protocol):
         ...
 
     def leave(self, claim_id: str) -> None:
-        """Wake the next client waiting for a lock, now that the entry ``claim_id`` has left the lock's queue."""
+        """Wake the next client that waits for a lock. Call this after the entry ``claim_id`` has been
+        removed from the lock's queue.
+        """
 
 
 class News:
@@ -109,9 +113,7 @@ class News:
     It decides when the client re-reads the queues of its locks, and notifies the client of any changes.
     """
 
-    # The arguments: `clock` returns the time in seconds, and `random` returns a number from 0 to 1. `woken` is true if
-    # the document store can wake clients that wait for a lock. `nudge` is a callback that is given the due time of
-    # each newly scheduled poll.
+    # `clock` returns the time in seconds, and `random` returns a number from 0 to 1.
 
     def __init__(
         self, clock: Callable[[], float], random: Callable[[], float], *, woken: bool, nudge: Callable[[float], None]
@@ -125,12 +127,15 @@ class News:
         """The shortest pause between two looks. The client sets it to twice the time that a request takes."""
         self._clock = clock
         self._random = random
+        # Whether the store can wake clients that wait for a lock. If so, they need to poll less often.
         self._woken = woken
+        # `nudge(at)` tells the polling thread that a lock's queue must be read at the time `at`.
         self._nudge = nudge
         self._queues: dict[str, _Watched] = {}
         # Maps the id of each of this client's queue entries to the address of its lock.
         self._address_of: dict[str, str] = {}
-        # This holds notifications about a lock request that arrived before the reply to the request itself.
+        # A notification, such as "lock granted", can arrive before the reply to the lock request. Such early
+        # notifications are kept here.
         self._early: OrderedDict[Signal, None] = OrderedDict()
 
     # The following methods keep track of which lock queues and groups this client has to monitor.
@@ -159,7 +164,10 @@ class News:
             self._drop_unused(watched)
 
     def ahead(self, turnstile: Turnstile, claim_id: str) -> str:
-        """Return the id of the client just ahead in the queue of a lock, or '' if there is none."""
+        """Return the id of the request just ahead of the request ``claim_id`` in a lock's queue.
+
+        ``turnstile`` identifies the lock. Return '' if ``claim_id`` is not waiting in that queue.
+        """
         watched = self._queues.get(turnstile.address)
         queue = None if watched is None else watched.queue
         if queue is None or claim_id not in queue.claims or queue.claims[claim_id].admitted:
@@ -209,7 +217,7 @@ class News:
         return min((watched.look_at for watched in list(self._queues.values())), default=NEVER_S)
 
     def due(self) -> list[Turnstile]:
-        """Return the locks whose queues are due to be polled from the document store now."""
+        """Return the locks that this client should now poll for changes."""
         now = self._clock()
         found = [watched for watched in list(self._queues.values()) if watched.look_at <= now]
         for watched in found:
@@ -282,7 +290,10 @@ class News:
             self._drop_unused(watched)
 
     def hear(self, signal: Signal) -> None:
-        """Pass a notification about a lock to this client, unless it is a duplicate."""
+        """Deliver a notification, such as "lock granted", to the code that waits for it.
+
+        The same event can be found by polling and also be announced by another client. Such repeats are skipped.
+        """
         watched = self._queues.get(self._address_of.get(signal.key, ""))
         place = None if watched is None else watched.places.get(signal.key)
         if place is None:

@@ -1,4 +1,7 @@
-"""The queues that a client has last read or written. With them it can write a queue without reading it first."""
+"""A client's cache of the lock queues that it has recently read or written.
+
+With a cached copy, the client can update a lock's queue without reading it first.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,9 @@ QUEUES_KEPT = 4096
 
 
 class QueueCache:
-    """One client's copies of the documents of queues, by key. Its threads share them without a mutex."""
+    """One client's cache of lock queues, indexed by their keys in the document store. The client's
+    threads share it without a mutex.
+    """
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -33,12 +38,17 @@ class QueueCache:
         return None if known is None else known.state
 
     def queue(self, key: str) -> ClaimQueue | None:
-        """Return the queue in a cached document, or None if it is not cached or empty."""
+        """Return the cached lock queue for ``key``. Return None if nothing is cached, or if nobody
+        holds or waits for the lock.
+        """
         state = self.state(key)
         return None if state is None else state.queue
 
     def keep(self, key: str, known: Known[QueueState]) -> ClaimQueue | None:
-        """Cache a copy of a document unless a newer one is cached. Return the queue in the newer of the two."""
+        """Cache ``known``, a copy of a lock's queue, under ``key``, unless a newer copy is already cached.
+
+        Return the queue that is now cached, or None if that queue is empty.
+        """
         before = self._queues.get(key)
         if before is not None and before.is_newer_than(known):
             # Another thread has already cached a newer state, so keep that one.
@@ -64,11 +74,18 @@ class QueueCache:
         self._queues.pop(key, None)
 
     def empty_since(self) -> float:
-        """Return since when the longest empty queue has been empty, or `NEVER_S` if none is."""
+        """Return the earliest time at which one of the currently empty lock queues became empty.
+
+        If this cache has no empty queue, return `NEVER_S`, which is infinity.
+        """
         return next(iter(list(self._empty.values())), NEVER_S)
 
     def pop_empty(self) -> str | None:
-        """Return the key of the queue that has been empty longest, and stop counting it as empty."""
+        """Remove and return the oldest key from the list of empty lock queues, which are waiting to
+        be deleted from the store.
+
+        Return None if the list is empty.
+        """
         try:
             return self._empty.popitem(last=False)[0]
         except KeyError:

@@ -1,4 +1,8 @@
-"""The steps of an operation on a store. An operation yields them, and its caller executes them."""
+"""The instructions that a lock operation on a document store can yield: call the store, sleep,
+or wait for a turn to write.
+
+Each operation is a generator that does no I/O. Its caller carries out the instructions.
+"""
 
 from __future__ import annotations
 
@@ -24,11 +28,11 @@ class Pause(NamedTuple):
 
 
 class WriteTurn(NamedTuple):
-    """A request for exclusive access, within one client, to the lock queue at ``address``. An operation (a generator)
-    yields it before it writes to that queue.
+    """An instruction that means "wait for my turn to write to the queue of the lock ``address``".
 
-    The code that runs the operation should wait until the client's other operations on that queue have ended, and hold
-    back new ones until this one ends. This only avoids write conflicts, and is not needed for correctness.
+    Lock operations are generators, and yield this instruction before they write. Their caller should then wait until
+    the same client's other operations on that queue have ended. It should also hold back new ones until this operation
+    ends. Taking turns only avoids write conflicts, and is not needed for correctness.
     """
 
     address: str

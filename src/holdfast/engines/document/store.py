@@ -1,9 +1,10 @@
-"""What a store has to do so that holdfast can keep its locks there: read, write, delete and list small documents.
+"""The interface through which holdfast keeps its locks in a database: read, write, delete and list small documents.
 
-The one demand: a write or a deletion happens only if the document did not change meanwhile (compare and swap). Nearly
-every database and object store can do that. To add one, write a subclass of `DocumentStore` with four methods, and give
-an instance to `holdfast.connect`. The guide is docs/stores.md, and `holdfast.testing.contract` has the tests that every
-store must pass.
+The database must support compare-and-swap: a write or deletion succeeds only if the document is unchanged since it was
+read. Nearly every database and object store can do that.
+
+To add a database, subclass `DocumentStore`, implement those four methods, and pass an instance to `holdfast.connect`.
+The guide is docs/stores.md, and `holdfast.testing.contract` has the tests that every store must pass.
 """
 
 from __future__ import annotations
@@ -18,9 +19,10 @@ from ..common.facts import ServerAccess
 
 
 class Document(NamedTuple):
-    """The text of a document in the store, and its version.
+    """The text of a stored document, and its version.
 
-    The version is whatever the store compares: a number, an ETag, or a hash of the text. Holdfast only hands it back.
+    The version is what the store checks in a conditional write, such as a number, an ETag or a hash of the text.
+    Holdfast never interprets it, and only passes it back to the store.
     """
 
     text: str
@@ -46,9 +48,10 @@ class DocumentWatch(ABC):
 
     @abstractmethod
     def follow(self, key: str) -> None:
-        """Start reporting changes of the document ``key``, beginning with its current content.
+        """Start reporting changes to the document ``key``, beginning with its current content.
 
-        After a reconnect, an implementation must report the current content again. It may report outdated content, too.
+        After a reconnect, an implementation must report the current content again. Extra reports with older
+        content are allowed at any time.
         """
 
     @abstractmethod
@@ -63,16 +66,17 @@ class DocumentWatch(ABC):
 
 
 class AdvisoryLocks(ABC):
-    """A connection to a database that can hold advisory locks. They are released when the connection ends.
+    """A database connection that can hold advisory locks. The database releases the locks when the connection ends.
 
-    One thread at a time calls the methods. They raise the same errors as those of `DocumentStore`.
+    Only one thread at a time uses the connection. Its methods raise errors by the same rules as `DocumentStore`.
     """
 
     @abstractmethod
     def wait(self, mine: str, ahead: str, timeout_s: float) -> None:
-        """Acquire the advisory lock ``mine``, and wait until no other connection holds the advisory lock ``ahead``.
+        """Block until the client ahead of this one in a queue releases its advisory lock, whose name is ``ahead``.
 
-        Stop waiting after ``timeout_s`` seconds.
+        First acquire the advisory lock named ``mine``, on which the client behind this one will block. After
+        ``timeout_s`` seconds, stop waiting and return normally.
         """
 
     @abstractmethod
@@ -87,15 +91,17 @@ class AdvisoryLocks(ABC):
 class DocumentStore(ABC):
     """A store for small documents with unique keys and conditional writes (compare and swap).
 
-    Several threads may call the methods at the same time. ``timeout_s`` is how many seconds a call may take. A key has
-    1 to 120 lower-case letters, digits, dots and hyphens, and begins and ends with a letter or digit. A text is ASCII.
+    Several threads may call the methods at the same time. ``timeout_s`` is how many seconds a call may take. A key
+    has 1 to 120 lower-case letters, digits, dots and hyphens, and begins and ends with a letter or digit.
+    Documents contain only ASCII text.
 
-    The asyncio API calls the methods in threads. If your client library knows asyncio, add coroutine methods
-    ``read_async``, ``write_async`` and ``delete_async`` with the same arguments, and it awaits these.
+    The asyncio API calls the methods in threads. If your client library supports asyncio, add the coroutine methods
+    ``read_async``, ``write_async`` and ``delete_async`` with the same arguments. Holdfast then awaits those instead.
 
-    Errors: raise `holdfast.Unavailable` if the request was certainly not executed, and `Throttled` if the store wants a
-    pause. Let connection errors and timeouts of your client library pass if they are subclasses of `OSError`, and raise
-    `holdfast.OutcomeUnknown` in place of others. Holdfast then reads the document again, to see whether it was written.
+    Raise `holdfast.Unavailable` if a request was certainly not executed, and `Throttled` if the store asks clients to
+    slow down. Do not catch your client library's connection errors and timeouts if they are subclasses of `OSError`.
+    If they are not, convert them to `holdfast.OutcomeUnknown`. In both cases, holdfast reads the document again to
+    see whether it was written.
     """
 
     name: str = "document"
@@ -166,11 +172,14 @@ class DocumentStore(ABC):
         return None
 
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch | None:
-        """Return a new object that watches documents for changes, or None if the store cannot report changes.
+        """Return a new subscription to changes of this store's documents, or None if the store cannot report changes.
 
-        Implementing this method is optional, and an alternative to implementing `wait`. From its own thread, the watch
-        calls ``report`` with a document's key and its new state, which is None if it was deleted. With a watch, clients
-        hardly need to poll, and quickly notice that a lock's holder has died.
+        From its own thread, the subscription calls ``report`` with a document's key and new content. The
+        content is None if the document was deleted. Clients then hardly need to poll, and quickly notice
+        that a lock's holder has died.
+
+        Implementing this method is optional. A store can instead implement `wait`, which blocks until
+        a single document changes.
         """
         return None
 
@@ -180,17 +189,20 @@ class DocumentStore(ABC):
     def wait(self, key: str, version: Any, timeout_s: float) -> Document | None:
         """Wait until the version of the document ``key`` differs from ``version``, and return the document.
 
-        Subclasses need not implement this method. ``version=None`` waits until the document exists. After ``timeout_s``
-        seconds, return the document as it is, or None if it does not exist.
+        ``version=None`` waits until the document exists. After ``timeout_s`` seconds, return the document as it is, or
+        None if it does not exist.
+
+        Implementing this method is optional. If a store offers no way to wake waiting clients, they poll.
         """
         raise NotImplementedError
 
     def advisory_locks(self, timeout_s: float) -> AdvisoryLocks | None:
-        """Return a new database connection for advisory locks, or None if the store has no such locks.
+        """Return a new database connection for advisory locks, such as MySQL's GET_LOCK, or None if the store has none.
 
-        Implementing this is optional, and an alternative to implementing `wait`. SQL databases have advisory locks, for
-        example MySQL's GET_LOCK. holdfast uses them to wake waiting clients: each one holds an advisory lock under its
-        own name, and blocks on that of the client ahead of it in the queue.
+        Holdfast uses advisory locks to wake the clients in a queue. Each waiting client holds one. The client behind it
+        blocks on that advisory lock, and so wakes up when it is released.
+
+        Implementing this method is optional, and an alternative to implementing `wait`.
         """
         return None
 

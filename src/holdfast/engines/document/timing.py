@@ -1,8 +1,10 @@
-"""The time by which the document engine judges leases: the store's own clock, or what this machine has observed.
+"""Decides when the leases in a document store expire, using the store's clock if it has one.
 
-A store without a clock cannot say when a lease was renewed, and the clocks of its clients may be wrong. So a client
-notes by its own clock when it first saw a lease as it is. The lease is over once its whole length has passed since
-then. That is never too early: the lease was renewed before the client saw it.
+A store without a clock cannot say when a lease was renewed, and its clients' clocks may disagree. So each client
+notes on its own clock when it first saw the lease's latest renewal. If a full lease length passes without another
+renewal, the lease has expired.
+
+This never ends a lease too early, because the renewal happened before the client saw it.
 """
 
 from __future__ import annotations
@@ -28,9 +30,10 @@ MACHINES = 4
 
 
 class Timing(Protocol):
-    """An interface for deciding when the leases kept in a document store expire.
+    """An interface for deciding when the leases that are stored in a database expire.
 
-    It converts between the timestamps in the stored documents and this client's clock. Times are in seconds.
+    Other machines wrote the leases, and their clocks may differ. An implementation works out expiry times that this
+    client can trust. Times are in seconds.
     """
 
     @property
@@ -45,25 +48,26 @@ class Timing(Protocol):
         ...
 
     def shift_s(self) -> float:
-        """Return the offset in seconds between the timestamps in stored documents and this client's clock. Adding it to
-        a local time gives a stored timestamp.
+        """Return the number of seconds to add to a time that this client uses internally, to get the
+        timestamp to store in a document.
         """
         ...
 
     def lease_end(self, fields: Mapping[str, Any], known: QueueEntry | None) -> float:
-        """Return the time at which the lease of an entry in a lock's queue expires.
+        """Return the time at which a lease in a lock's queue expires.
 
-        ``fields`` is the entry as it is stored in the queue's document. ``known`` is the same entry as this
-        client last saw it, or None.
+        ``fields`` is the lease's entry as read from the store. ``known`` is the same entry as this client last saw it,
+        or None. If the store has no clock, comparing the two shows whether the lease was renewed in between.
         """
         ...
 
     def tombstone_end(self, stored: float, known: Tombstone | None) -> float:
-        """Return the expiry time of a tombstone, the record that stops a delayed message from
-        recreating a released lock request.
+        """Return the time at which a tombstone expires. A tombstone stops a delayed request from taking a
+        lock again after its release.
 
-        ``stored`` is the expiry time written in the queue's document. ``known`` is the tombstone as this client last
-        saw it, or None if it is new to this client.
+        If the store has a clock, the result is based on ``stored``, the expiry time that was saved with the
+        tombstone. Otherwise it is counted from when this client first saw the tombstone. ``known`` is the client's
+        earlier copy, or None if it has none.
         """
         ...
 
@@ -88,8 +92,10 @@ class StoreClock:
         return self._clock() - self._read_at >= REFRESH_S
 
     def set(self, told: float, sent: float) -> None:
-        """Record that the store reported the time ``told``, in reply to a request that was sent
-        at the local time ``sent``.
+        """Record a new reading of the store's clock.
+
+        ``told`` is the time that the store reported. ``sent`` is when the request for it was
+        sent, by this client's clock.
         """
         self._read_at = self._clock()
         self._earliest, self._latest = told - self._read_at, told - sent
@@ -114,13 +120,15 @@ class StoreClock:
 
 
 class ObservedTime:
-    """A way of timing leases by this machine's clock, for document stores that have no clock. A lease counts as expired
-    once it has been seen unrenewed for its full length.
+    """A way of timing leases by this machine's clock, for stores that have no clock.
+
+    Each time this machine sees that a lease was renewed, it starts counting again. The lease expires when the count
+    reaches the lease's length.
     """
 
-    # The argument `machine` identifies this machine and its current boot. Processes with the same `machine` share a
-    # clock, so one process can continue timing a lease that another one saw first. This way a dead holder's lease
-    # expires even if no single process runs for the whole length of the lease.
+    # `machine` identifies this machine since its last boot, so processes with the same value share a clock. One process
+    # can store the time at which it first saw a lease, and another can count from that time. A dead holder's lease then
+    # expires even if all these processes are short-lived.
 
     is_stale = False
 

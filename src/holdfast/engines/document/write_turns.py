@@ -1,7 +1,9 @@
-"""Let the threads of one client change a queue one after another.
+"""Makes the threads of one client take turns when they update a lock's queue.
 
-Of several writes to one document at the same time, only one succeeds. So n threads that all try at once need about n²
-requests, and n if they take turns. This saves requests only: the condition of each write is what keeps a queue right.
+A queue is updated by compare-and-swap, so only one of several concurrent writes succeeds. If n threads all try at once,
+they need about n² requests. If they take turns, they need n.
+
+Taking turns only saves requests. Compare-and-swap keeps the queue correct either way.
 """
 
 from __future__ import annotations
@@ -33,8 +35,10 @@ class _Turn:
 
 
 class WriteTurns:
-    """A set of mutexes, one for each lock's queue, which ensure that only one thread of a client at a time writes to
-    that queue. Of several concurrent conditional writes, all but one would fail.
+    """A set of in-process mutexes that make a client's threads take turns writing to the same stored document.
+
+    Documents are written by compare-and-swap. Without turns, all but one of several concurrent writes
+    would fail and need a retry.
     """
 
     def __init__(self) -> None:
@@ -42,11 +46,11 @@ class WriteTurns:
 
     @contextlib.contextmanager
     def take(self, address: str, timeout_s: float, *, is_urgent: bool) -> Generator[None]:
-        """Give the calling thread its turn to modify the lock queue ``address``: this client's other threads wait
+        """Wait for this thread's turn to update a lock's queue. The client's other threads then wait
         until the ``with`` block ends.
 
-        Threads that pass ``is_urgent=True`` go first. Raises `Unavailable` if the turn does not come
-        within ``timeout_s`` seconds.
+        ``address`` identifies the lock. If ``is_urgent`` is true, this thread goes ahead of those that are not urgent.
+        Raises `Unavailable` if the turn does not come within ``timeout_s`` seconds.
         """
         turn, until = self._turns.setdefault(address, _Turn()), monotonic() + timeout_s
         with contextlib.ExitStack() as stack:
@@ -61,11 +65,11 @@ class WriteTurns:
 
 
 def _acquire(lock: threading.Lock, turn: _Turn, address: str, until: float) -> bool:
-    """Acquire the mutex ``lock``, which lets only one thread at a time write to the lock queue at ``address``. ``turn``
-    records which thread holds the mutex, and since when.
+    """Acquire ``lock``, the in-process mutex that threads take before they update the stored data at
+    ``address``. Return True on success.
 
-    Return True on success. Return False without the mutex if its holder is stuck, or is the calling thread itself.
-    Raises `Unavailable` at the deadline ``until``.
+    ``turn`` records which thread has the mutex, and since when. Return False if the calling thread already has it, or
+    if another thread has had it for over `STUCK_S` seconds. Raises `Unavailable` at the deadline ``until``.
     """
     if turn.thread == threading.get_ident():
         # This thread already holds the mutex and is now in a signal handler, so waiting would deadlock.
@@ -75,7 +79,7 @@ def _acquire(lock: threading.Lock, turn: _Turn, address: str, until: float) -> b
             return False
         if monotonic() >= until:
             raise Unavailable(
-                f"timed out waiting to update {address}: more threads of this client change it at once than the "
-                "store can serve"
+                f"timed out waiting to update {address}: too many threads of this client are updating it at "
+                "once, and the store cannot keep up"
             )
     return True

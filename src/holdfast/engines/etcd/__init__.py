@@ -1,1 +1,1 @@
-"""etcd: keys on leases, over gRPC."""
+"""The etcd backend for locks. It talks to etcd over gRPC, and stores each lock request as a key with an etcd lease."""

@@ -1,12 +1,13 @@
-"""The operations on cells on etcd.
+"""Reads and writes "cells" in etcd. A cell is a stored value that only a lock's holder may write.
 
-A cell has these keys, each after the namespace's prefix and ``k/CELL/``:
+A cell can also have extra key-value entries. Its etcd keys start with the namespace's prefix and ``k/CELL/``, where
+CELL is its name. They end in:
 
-    f        the header: layout, fence, version, and the id and result of the last put
+    f        the header: format number, writer's fencing token, version, and the id and result of the last write
     v        the value, if there is one
-    e/KEY    an entry
+    e/KEY    the extra entry called KEY
 
-Every write replaces the header on the condition that nobody has changed it since it was read.
+Every write replaces the header, and succeeds only if the header is unchanged since it was read.
 """
 
 from __future__ import annotations
@@ -32,16 +33,18 @@ ENTRIES_AT_ONCE = 2000
 
 
 class CellHeader(NamedTuple):
-    """The stored state of a cell (a value in etcd): who may write it, its version, and the last write."""
+    """The metadata that etcd stores for a lock-protected value.
 
-    # Besides its value, a cell has key-value entries. `applied` has one digit for each entry that the last write tried
-    # to set or delete: 1 if that had an effect, and 0 if not. `revision` is the etcd revision at which this header was
-    # stored, or 0 if the cell does not exist yet.
+    It contains the current writer's fencing token, the value's version, and the id and result of the last write.
+    """
 
     fence: Fence
     version: int
     op_id: str
+    # A write can set or delete several key-value entries. This has one digit for each such change in the last write:
+    # 1 if the change had an effect, and 0 if not.
     applied: str
+    # The etcd revision at which this metadata was stored, or 0 if it has not been stored yet.
     revision: int
 
     def pack(self) -> bytes:
@@ -52,8 +55,9 @@ class CellHeader(NamedTuple):
 
     @property
     def reply(self) -> CellReply:
-        """The reply to the most recent write of this stored value. It is rebuilt from the stored state, so that a
-        client that retries the write gets the same reply again.
+        """The reply that the writer got for the last write of this value.
+
+        It is rebuilt from the stored header, so that a retry of that write gets the same reply.
         """
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)
@@ -101,11 +105,14 @@ class CellOperations:
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Operation[CellReply]:
-        """Write to a cell (a value that only a lock's holder may write).
+        """Write to ``cell``, a stored record that only a lock's holder may write.
 
-        The write is refused unless the cell's stored fencing token and version still match ``fence`` and ``version``.
-        They do not if another client has since written the cell or opened it for writing. A request that is repeated
-        with the same ``op_id`` is executed only once.
+        ``value`` is its new main value, or None to keep the old one. ``changes`` sets or deletes
+        its extra key-value entries.
+
+        The write is refused if another client has written the record, or become its writer, in the meantime. To detect
+        that, ``fence`` and ``version`` must match the stored fencing token and version. A retry with the same
+        ``op_id`` is not executed again.
         """
         base = self._base(cell)
         paths = {change.key: _entry(base, change.key) for change in changes}
@@ -130,7 +137,10 @@ class CellOperations:
         raise _changed_too_often(cell)
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool) -> Operation[CellSnapshot]:
-        """Read a cell (a stored value with entries). ``keys`` are the entries to read; None means all."""
+        """Read ``cell``, a stored record that consists of a main value and extra key-value entries.
+
+        ``keys`` selects the entries to read; None means all. The main value is read only if ``with_value`` is true.
+        """
         base = self._base(cell)
         reads = [_get(_entry(base, key)) for key in dict.fromkeys(keys or ())]
         if keys is None:
@@ -148,7 +158,9 @@ class CellOperations:
         return CellSnapshot(value, header.version, header.fence.token, header.fence.claim, entries)
 
     def drop(self, cell: str) -> Operation[bool]:
-        """Delete a cell (a stored value) with its entries. Return whether it existed."""
+        """Delete the stored record ``cell``, including its main value and all its key-value entries.
+        Return whether it existed.
+        """
         (reply,) = yield [txn([], [delete(under(self._base(cell)))])]
         return bool(checked(reply).responses[0].keys)
 
@@ -167,9 +179,13 @@ def _get(key: bytes, keys_only: bool = False) -> bytes:
 def _change_entries(
     changes: Sequence[Change], paths: dict[str, bytes], existing: dict[str, bool]
 ) -> tuple[list[bytes], str]:
-    """Return the etcd operations that change the entries of a cell (a stored value)."""
-    # The second return value has one digit for each item of `changes`: "1" if it has an effect, else "0". `paths` maps
-    # each entry's key to the etcd key that stores it. `existing` says which entries exist, and is updated in place.
+    """Translate ``changes``, which set or delete key-value entries of a stored record, into etcd operations.
+
+    Return the operations, and a string with one digit per change: "1" if the change has an effect, else "0".
+
+    ``paths`` maps each entry's key to the etcd key that stores it. ``existing`` says which entries
+    exist, and is updated in place.
+    """
     final: dict[str, bytes | None] = {}
     applied = ""
     for change in changes:
@@ -244,7 +260,9 @@ def _value(response: RangeResponse) -> bytes | None:
 
 
 def _changed_too_often(cell: str) -> Exception:
-    return OutcomeUnknown(f"other clients changed the cell {cell!r} {TRIES} times during one operation: try again")
+    return OutcomeUnknown(
+        f"gave up after {TRIES} attempts, because other clients kept changing the stored value {cell!r}: try again"
+    )
 
 
 def check_size(value: bytes | None, changes: Sequence[Change], max_bytes: int) -> None:
@@ -252,6 +270,6 @@ def check_size(value: bytes | None, changes: Sequence[Change], max_bytes: int) -
     size = len(value or b"") + sum(len(change.value or b"") + 4 * len(change.key) + 150 for change in changes)
     if size > max_bytes or len(changes) > MAX_CHANGES:
         raise Misuse(
-            f"one put on etcd is limited to {max_bytes:,} bytes and {MAX_CHANGES:,} entries, but this one has "
-            f"{size:,} bytes and {len(changes):,} entries: write them in several puts"
+            f"one put() call on etcd is limited to {max_bytes:,} bytes and {MAX_CHANGES:,} key-value entries, "
+            f"but this one has {size:,} bytes and {len(changes):,} entries: write them in several puts"
         )

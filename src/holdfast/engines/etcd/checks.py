@@ -1,7 +1,8 @@
-"""Checks whether this client's claims on etcd are admitted, still wait, or are gone, where a watch did not tell.
+"""Asks etcd whether this client's lock requests are granted, still waiting or gone.
 
-All claims that are in doubt at one moment are checked together: after a broken connection, thousands of claims need no
-more requests than a round of renewals.
+This is needed when etcd's watch events leave the answer open, for example after a broken connection. All requests
+that are in doubt are checked together in batches. Checking thousands of them takes no more calls to etcd than
+renewing each of their leases once.
 """
 
 from __future__ import annotations
@@ -33,8 +34,9 @@ MAX_REQUESTS = 8
 
 
 class KeyCondition(NamedTuple):
-    """A condition that an etcd key exists and has the given ``value`` or, if that is empty, was created
-    at the revision ``created``.
+    """A condition on an etcd key: the key must exist and contain ``value``.
+
+    If no ``value`` is given, the key must instead have been created at the revision ``created``.
     """
 
     key: bytes
@@ -43,7 +45,9 @@ class KeyCondition(NamedTuple):
 
     @property
     def operation(self) -> bytes:
-        """Return the etcd read operation whose result shows whether this condition on a key holds."""
+        """Return the etcd operation that reads this condition's key. Pass the keys and values
+        that it finds to `is_met`.
+        """
         return get(KeyRange(self.key), keys_only=not self.value)
 
     def is_met(self, kvs: Sequence[KeyValue]) -> bool:
@@ -56,14 +60,14 @@ class KeyCondition(NamedTuple):
 def admission_conditions(
     own: OwnClaim, queued: QueuedClaim, queue: ClaimQueue, blocker: bytes, is_last_blocker: bool
 ) -> list[KeyCondition]:
-    """Return the conditions for an etcd transaction that checks whether this client now holds a
-    lock that it was waiting for.
+    """Return conditions on etcd keys that, if met, prove that this waiting client now holds a lock.
 
-    Call this after ``blocker``, the key of an entry ahead of this client in the lock's ``queue``, has been deleted.
-    ``own`` and ``queued`` describe this client's own entry.
+    Call this after an entry ahead of the client in the lock's ``queue`` was deleted. ``blocker`` is that entry's key.
+    ``is_last_blocker`` says whether it was the only entry that the client still waited for. ``own`` is the client's
+    local record of its request, and ``queued`` is the same request as stored in etcd.
+
+    An empty list means that there is no such shortcut, and the caller must read the whole queue.
     """
-    # The result is empty if only a read of the whole queue can show whether the lock was granted. `is_last_blocker` is
-    # True if `blocker` is the only queue entry that this client waits for.
     predecessor = queue.predecessor(queued)
     exists = KeyCondition(own.key, own.token)
     if is_last_blocker:
@@ -74,15 +78,19 @@ def admission_conditions(
 
 
 def waiting_conditions(own: OwnClaim, blockers: Sequence[QueuedClaim]) -> list[KeyCondition]:
-    """Return the conditions on etcd keys that are met if this client still waits for the lock."""
+    """Return a list of conditions on etcd keys. If all are met, this client is still waiting for a lock.
+
+    ``own`` is the client's entry in the lock's queue. ``blockers`` are the entries ahead of it that it waits for.
+    """
     # Return an empty list if there would be more conditions than the limit `MAX_READS` allows.
     conditions = [KeyCondition(own.key, own.token), *(KeyCondition(one.key, one.token) for one in blockers)]
     return conditions if len(conditions) <= MAX_READS else []
 
 
 class ClaimCheck(NamedTuple):
-    """A description of the etcd reads that show whether one lock request of this client holds the lock, still waits, or
-    has dropped out of the queue.
+    """A plan for checking one lock request in etcd: which keys to read, and what the results mean.
+
+    The check shows whether the request is granted, still waiting or gone.
     """
 
     # `own` is this client's entry in the lock's queue, and `operations` are the etcd reads that check it. If their
@@ -96,10 +104,10 @@ class ClaimCheck(NamedTuple):
 
 
 def check_for(own: OwnClaim, whole_queue: bool) -> ClaimCheck:
-    """Return a `ClaimCheck` with the etcd reads that show whether ``own``, this client's entry in a lock's queue, holds
-    the lock or is still waiting.
+    """Plan which etcd keys to read to find out whether the lock request ``own`` is granted or still waiting.
+
+    A few keys are often enough. If ``whole_queue`` is true, the plan reads the lock's queue regardless.
     """
-    # If `whole_queue` is true, the lock's queue is listed even when checking a few keys would be enough.
     admitted_if, own.admitted_if = own.admitted_if, ()
     is_holder = own.keys.base in own.watches
     conditions = () if whole_queue or is_holder else admitted_if or own.waits_if
@@ -114,8 +122,8 @@ def check_for(own: OwnClaim, whole_queue: bool) -> ClaimCheck:
 class ClaimChecks:
     """A background checker that asks etcd whether this client's lock requests are granted, still waiting, or gone."""
 
-    # `on_result` is called after each check. It gets this client's queue entry, and either the state of that entry or,
-    # if the check had to read it, the lock's whole queue.
+    # `on_result` is called after each check, with two arguments. The first is the lock request that was checked. The
+    # second is the request's state, or the lock's queue if the check read the whole queue.
 
     def __init__(
         self,
@@ -136,9 +144,7 @@ class ClaimChecks:
         self._limit = asyncio.Semaphore(MAX_REQUESTS)
 
     def check(self, own: OwnClaim) -> None:
-        """Schedule a background check of whether ``own``, this client's entry in a lock's queue
-        on etcd, now holds the lock.
-        """
+        """Ask etcd in the background whether this client's lock request ``own`` has been granted."""
         if own in self._pending:
             self._repeat.add(own)
         elif self._state.has(own):
@@ -170,7 +176,7 @@ class ClaimChecks:
                 responses = iter(checked(reply).responses)
                 known = [self._report(check, [next(responses) for _ in check.operations], reply) for check in checks]
             except HoldfastError as error:
-                log.debug("a check of locks on etcd failed and is repeated: %s", error)
+                log.debug("could not read the status of this client's lock requests from etcd, will retry: %s", error)
                 await asyncio.sleep(pause_s * random.uniform(0.5, 1))
                 pause_s = min(1.0, pause_s * 2)
                 continue

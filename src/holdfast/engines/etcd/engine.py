@@ -1,7 +1,8 @@
-"""The etcd engine.
+"""The etcd backend for locks.
 
-A claim is a key that is attached to an etcd lease, and its token is the revision that created the key. etcd's leader
-decides by its own clock when a lease has expired. A waiting claim watches the claims that keep it waiting.
+Each request for a lock is an etcd key that is attached to an etcd lease. The revision that created the key is the
+request's fencing token. etcd's leader decides by its own clock when a lease has expired. A waiting client watches the
+keys of the requests that block it.
 """
 
 from __future__ import annotations

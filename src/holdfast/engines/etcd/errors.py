@@ -1,4 +1,4 @@
-"""The errors that requests to etcd end with."""
+"""The exceptions for failed etcd requests, and the functions that choose one for each gRPC error."""
 
 from __future__ import annotations
 
@@ -50,7 +50,10 @@ def reply_of(request: EtcdRequest, call: Http2Call, failure: Exception | None, t
     # `failure` is the error that ended the connection, if any. `member` is the server's address for error messages.
     where = f"etcd at {member}"
     if isinstance(failure, NotHttp2):
-        return Unsupported(f"{where} does not speak gRPC: it is no etcd, or it needs TLS (etcds://): {failure}")
+        return Unsupported(
+            f"{where} does not speak gRPC; either it is not an etcd server, or it needs TLS, so try etcds:// "
+            f"({failure})"
+        )
     if call.status == 0 and call.messages:
         return request.parse(call.messages)
     if call.status > 0:
@@ -87,7 +90,11 @@ _REFUSALS: tuple[tuple[str, type[HoldfastError], str], ...] = (
 
 
 def refused(status: int, message: str, target: EtcdTarget, where: str, wrote: bool) -> HoldfastError:
-    """Return the exception for a gRPC error of an etcd server."""
+    """Return the exception for the gRPC error ``status`` and ``message`` from an etcd server.
+
+    ``target`` has the connection settings, and ``where`` names the server; both are used in the error text. ``wrote``
+    says whether the request was a write, which may have been executed despite the error.
+    """
     for part, error, text in _REFUSALS:
         if part in message:
             return error(text.format(where=where, who=target.who))

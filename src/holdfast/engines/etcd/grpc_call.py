@@ -70,7 +70,7 @@ class Http2Call:
 @lru_cache(maxsize=64)
 def grpc_status(block: bytes) -> tuple[int | None, str]:
     """Return the gRPC status code and message in the headers of a reply."""
-    # An HTTP error is returned as its status plus 1000.
+    # For an HTTP error, return 1000 plus the HTTP status in place of a gRPC code. For example, 503 becomes 1503.
     status, text = None, ""
     for name, value in header_fields(block):
         if name == b"grpc-status":

@@ -1,7 +1,7 @@
-"""Facts about the members of an etcd cluster, for `holdfast doctor`: their status, settings, disks and clocks.
+"""Collects the status, settings, disk statistics and clock of each etcd server, for `holdfast doctor`.
 
-Each member is asked for itself, over gRPC and for its metrics. Nothing is written to the cluster, except that a login
-counts as a write.
+Each server is queried directly, both over gRPC and at its HTTP metrics endpoint. No data is written, although etcd
+itself handles a login as a write.
 """
 
 from __future__ import annotations
@@ -122,7 +122,7 @@ _MEMBERS = EtcdRequest(b"/etcdserverpb.Cluster/MemberList", (b"",), first_messag
 
 
 def _metrics(target: EtcdTarget, member: int, timeout_s: float) -> tuple[dict[str, str], ClockOffset | None]:
-    """Return the metrics of an etcd server, and an estimate of its clock's error."""
+    """Return the metrics of an etcd server, and an estimate of how far its clock differs from this machine's."""
     host, port = target.hosts[member]
     connection: http.client.HTTPConnection
     if target.tls is None:

@@ -1,4 +1,7 @@
-"""Header fields of HTTP/2 (RFC 7541) for connections on which neither side keeps a table of them."""
+"""Encodes and decodes HTTP/2 headers in the HPACK format (RFC 7541).
+
+It works only on connections that do not use HPACK's dynamic table, a cache of headers that were sent earlier.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,8 @@ def literal(name: bytes, value: bytes) -> bytes:
 
 def header_fields(block: bytes) -> list[tuple[bytes, bytes]]:
     """Decode the headers of an HTTP/2 reply into names and values."""
-    # Most names from HTTP/2's static table are returned as b'', since only `:status` is needed.
+    # HTTP/2 can send a standard header name as a number. Of those names, only `:status` is needed here. The others are
+    # skipped, or returned as b''.
     found: list[tuple[bytes, bytes]] = []
     at = 0
     while at < len(block):
@@ -61,7 +65,11 @@ def header_fields(block: bytes) -> list[tuple[bytes, bytes]]:
 
 
 def _decode_size(block: bytes, at: int, prefix: int) -> tuple[int, int]:
-    """Decode an integer in an HTTP/2 header. Return the integer and the index after it."""
+    """Decode the HPACK integer that starts at index ``at`` of the HTTP/2 header ``block``. Return
+    it and the index after it.
+
+    ``prefix`` is how many low bits of the first byte belong to the integer.
+    """
     # The integer begins in the last `prefix` bits of the byte at index `at`.
     most = (1 << prefix) - 1
     value = block[at] & most
@@ -79,7 +87,9 @@ def _decode_size(block: bytes, at: int, prefix: int) -> tuple[int, int]:
 
 
 def _decode_text(block: bytes, at: int) -> tuple[bytes, int]:
-    """Decode a text in an HTTP/2 header. Return the text and the index after it."""
+    """Decode the string that starts at index ``at`` of the HTTP/2 header ``block``. Return
+    it and the index after it.
+    """
     is_coded = block[at] & 0x80
     size, at = _decode_size(block, at, 7)
     text = block[at : at + size]

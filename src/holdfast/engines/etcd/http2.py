@@ -1,11 +1,17 @@
-"""The part of HTTP/2 that gRPC needs, without I/O.
+"""A minimal HTTP/2 client for gRPC calls to etcd. It does no I/O.
 
-The usual ways do not fit a lock. grpcio starts threads that do not survive a fork. The ``h2`` package took 0.3 ms of
-processor time for each pair of requests. etcd's gateway for JSON takes twice as long, costs the server as much again,
-and cannot add anything to an open watch.
+The existing ways to talk to etcd do not suit a lock library:
 
-Received bytes are passed in, bytes to send are collected in a buffer, and each call gets its own messages. The server
-is told to keep no table of header fields, so that each block of header fields can be read by itself, or skipped.
+* grpcio starts threads that do not survive a fork.
+* The ``h2`` package took 0.3 ms of CPU time for each pair of requests.
+* etcd's JSON gateway takes twice as long as gRPC, and doubles the server's load. It also cannot
+add keys to an open watch.
+
+The caller passes in the bytes that it receives, and takes the bytes to send from a buffer. Each received gRPC message
+is handed to the call that it belongs to.
+
+The server is told not to use HPACK's dynamic table of headers. So each header block can be
+decoded by itself, or skipped.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The links of a client to etcd: for threads, and for the tasks of an asyncio event loop."""
+"""One client's connections to etcd, in two variants: one for threads and one for asyncio."""
 
 from __future__ import annotations
 
@@ -56,7 +56,8 @@ class EtcdLinkBase:
 class EtcdLink(EtcdLinkBase):
     """The connections of one client to an etcd cluster, shared by all threads."""
 
-    # A separate thread watches the client's locks, and reports when they are free, wanted or lost.
+    # A separate thread watches the client's locks. It reports when a lock becomes free, when a held lock is lost, and
+    # when another client starts waiting for a held lock.
 
     def _start(self) -> None:
         super()._start()

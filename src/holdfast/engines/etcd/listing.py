@@ -1,4 +1,4 @@
-"""Listings of the turnstiles on etcd, and snapshots of their queues."""
+"""Lists the locks that are in use on etcd, and reads the holders and waiters of each."""
 
 from __future__ import annotations
 
@@ -47,9 +47,10 @@ def _view(claim: QueuedClaim, admitted: bool, lease_remaining_s: int) -> ClaimVi
 
 
 def list_turnstiles(state: LinkState, prefix: str) -> Operation[Sequence[Turnstile]]:
-    """Return all lock queues in etcd that have entries and whose address (kind:name) starts with ``prefix``.
+    """Return the locks on etcd that have holders or waiters, sorted by their address, ``kind:name``.
 
-    The result is sorted by address.
+    Only addresses that start with ``prefix`` are included. ``state`` is the client's local state, which
+    gives the namespace to search.
     """
     base = b"%bt/" % state.space
     start, end = base, after(base)

@@ -1,4 +1,6 @@
-"""The members of an etcd cluster: the one in use, and the login."""
+"""Tracks which server of an etcd cluster a client is using, and switches to another if it
+fails. Also handles logging in.
+"""
 
 from __future__ import annotations
 
@@ -35,14 +37,14 @@ class ClusterMembers:
         """Record that a server has failed, and use the next server from now on."""
         if member == self.current:
             self.current = (member + 1) % len(self.names)
-            log.info("etcd at %s failed, the next member is used: %s", self.names[member], reason)
+            log.info("etcd at %s failed, so the next server in the URL is used: %s", self.names[member], reason)
             self.on_switch()
 
     def handshake(self, member: int) -> EtcdRequest | None:
         """Return the next request needed to set up a connection to the etcd server with the index ``member``: a login,
         then a version check. Return None if neither is needed.
         """
-        # The first request logs in, if the URL has a user. The second request reads the server's version.
+        # The login comes first, if the URL has a user name. The version check is then returned by the next call.
         if self.target.user and not self.login:
             return authenticate(self.target.user, self.target.password)
         return None if member in self._supported else VERSION
@@ -56,7 +58,8 @@ class ClusterMembers:
             self.login = checked(reply)
             return
         if isinstance(reply, PermissionDenied):
-            # Some servers tell only administrators their version. All servers that do so are new enough.
+            # Newer etcd releases may show their version only to administrators. So this refusal proves that holdfast
+            # supports the server's version.
             self._supported.add(member)
             return
         if (error := too_old(checked(reply), self.names[member])) is not None:
@@ -64,8 +67,9 @@ class ClusterMembers:
         self._supported.add(member)
 
     def connect_error(self, member: int, error: Exception) -> HoldfastError:
-        """Return the exception to raise when connecting to the etcd server with the index
-        ``member`` failed with ``error``.
+        """Convert ``error``, from a failed attempt to connect to etcd, into the exception to raise.
+
+        ``member`` is the index of the server that was tried.
         """
         name = self.names[member]
         if isinstance(error, ssl.SSLCertVerificationError):
@@ -74,7 +78,7 @@ class ClusterMembers:
                 why += "; name its issuer by ca="
             return Unavailable(f"the certificate of etcd at {name} is not trusted: {why}")
         if isinstance(error, ssl.SSLError):
-            return Unavailable(f"no TLS with etcd at {name}: {error.reason or error}")
+            return Unavailable(f"the TLS connection to etcd at {name} failed: {error.reason or error}")
         why = "no answer in time" if isinstance(error, TimeoutError) else str(error) or type(error).__name__
         return Unavailable(f"no connection to etcd at {name}: {why}")
 
@@ -117,8 +121,8 @@ class MemberAttempts:
         """Return whether the requests that got ``replies`` should be retried, either after logging in again
         or on another etcd server.
         """
-        # `member` is the index of the etcd server, and `login` the authentication token, that the last attempt used.
-        # Raises an exception once all servers of the cluster have been tried.
+        # `member` is the index of the etcd server that the last attempt went to. `login` is the authentication token
+        # that it used. This method raises an exception once all servers have been tried.
         errors = [reply for reply in replies if isinstance(reply, HoldfastError)]
         if not errors:
             return False

@@ -1,15 +1,23 @@
-"""The queue of one turnstile on etcd, as one listing of its keys shows it. No I/O.
+"""The etcd keys that store a lock's queue, and a snapshot of the queue built from them. This module does no I/O.
 
-A turnstile has these keys, each after the turnstile's own prefix:
+The queue has one entry for each client that holds the lock or waits for it. All keys of a lock share a
+prefix, followed by one of these:
 
-    c/CAPACITY/SLOT!WEIGHT!TTL_S!A!1   a claim; A is 'a' if the turnstile announces its changes, else '-'
-    x/ID                               a tombstone: the claim was released; '1' if it existed before
-    w                                  a mark: claims up to this revision kept out a client that did not want to wait
-    l                                  the token of the last claim that was released after it had waited
+    c/CAPACITY/SLOT!WEIGHT!TTL_S!A!1   one entry of the queue
+    x/ID                               a record that the entry with this id was released
+    w                                  a note to the holders that a non-blocking attempt was refused
+    l                                  the fencing token of the last released entry that had to wait
 
-The 1 is the layout. A claim's token, and its position in the queue, is the revision that created its key. A claim's id
-is in the value and not in the key, because etcd is slowed down by each key that ever existed until its history is
-compacted: keys are numbered slots that are used again.
+An entry asks for WEIGHT of the lock's CAPACITY permits. A is 'a' if clients are notified of every change to the queue,
+and '-' otherwise. The final 1 is the version of the storage format.
+
+The value of ``x/ID`` is '1' if the entry was in the queue when it was released, and '0' otherwise. The value of ``w``
+is the highest fencing token among the holders at the time of the refusal.
+
+The etcd revision that created an entry's key is the entry's fencing token. It also determines the order of the queue.
+
+An entry's id is stored in the value. The key has only SLOT, a small number that later entries reuse. The reason is that
+every key that ever existed slows etcd down until its history is compacted.
 """
 
 from __future__ import annotations
@@ -40,7 +48,7 @@ wait."""
 
 @lru_cache(maxsize=1 << 14)
 def quoted(text: str) -> bytes:
-    """Escape a text for use between two slashes of an etcd key."""
+    """Percent-encode ``text`` for use as one path segment of an etcd key."""
     return quote(text, safe=":@+,=~").encode()
 
 
@@ -115,8 +123,8 @@ class TurnstileKeys:
 
         The etcd key of each entry contains such a number, which makes the key unique.
         """
-        # The caller passes `reusable=False` if another client has taken this slot number. The number is
-        # then not put on the free list.
+        # Clients choose their slot numbers independently, so two may pick the same one. If another client is using this
+        # number, `reusable` is False and the number is not kept for reuse.
         self._used.discard(slot)
         if reusable and len(self._free) < MAX_FREE_SLOTS:
             self._free.append(slot)
@@ -125,9 +133,6 @@ class TurnstileKeys:
 class QueuedClaim(NamedTuple):
     """One client's entry in the queue of a lock, as it is stored in etcd."""
 
-    # `changed` is the etcd revision at which the entry was last attached to an etcd lease. If the queue was read from
-    # etcd with the keys-only option, `value` is empty and `lease` may be 0.
-
     token: int
     key: bytes
     slot: int
@@ -135,7 +140,9 @@ class QueuedClaim(NamedTuple):
     capacity: int
     ttl_s: float
     announces: bool
+    # The etcd revision of the key's last change. A key changes only when it is attached to an etcd lease.
     changed: int
+    # If the queue was read with etcd's keys-only option, `lease` may be 0 and `value` is empty.
     lease: int
     value: bytes
 
@@ -227,8 +234,9 @@ class ClaimQueue:
         return self.admitted < len(self.claims) or self.is_marked(claim)
 
     def is_marked(self, claim: QueuedClaim) -> bool:
-        """Return whether the lock holder ``claim`` is flagged as blocking another client. The flag is set when a client
-        tries to acquire the lock without waiting, and is refused.
+        """Return whether a lock holder has caused another client's non-blocking attempt to fail.
+
+        ``claim`` is the holder's entry in the lock's queue.
         """
         return claim.token <= self._marked
 
@@ -241,8 +249,8 @@ class ClaimQueue:
         weights = (self.claims[other].weight for other in range(position - 1, -1, -1))
         steps = rule.blockers(weights, claim.weight, claim.capacity)
         if not steps and self.admitted < position and not self.partial:
-            # There are enough free permits for this request, but it must not overtake an earlier one. That one is still
-            # waiting because it specified a smaller capacity for the semaphore.
+            # Each request states its own size for the semaphore. This request would fit, but an earlier one with a
+            # smaller size is still waiting, and must not be overtaken.
             first = self.claims[self.admitted]
             return [first, *self.blockers(first)]
         return [self.claims[position - 1 - step] for step in steps]
@@ -264,8 +272,9 @@ class ClaimQueue:
         return ahead if position and claim.weight <= ahead.weight and claim.capacity >= ahead.capacity else None
 
     def check_in_s(self, claim: QueuedClaim) -> float:
-        """Return how many seconds the waiting lock request ``claim`` should let pass before it checks whether the
-        clients ahead of it in the queue have died.
+        """Return the seconds until a waiting client should check whether the clients ahead of it have died.
+
+        ``claim`` is the waiting client's entry in the lock's queue.
         """
         position = self._positions[claim.key]
         first = 0 if position <= self.admitted else position - 1

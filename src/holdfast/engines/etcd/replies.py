@@ -161,7 +161,9 @@ class WatchEvent(NamedTuple):
 
 
 class WatchResponse(NamedTuple):
-    """A message about a watch in etcd: created, canceled, or changes of the watched keys."""
+    """A message from etcd about a watch. It reports that the watch was created, that it was canceled,
+    or that keys have changed.
+    """
 
     # `watch` is the id of the watch. `compacted` says that it was canceled because etcd has deleted old revisions.
 

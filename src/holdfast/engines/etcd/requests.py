@@ -78,12 +78,15 @@ def created_before(keys: KeyRange, revision: int) -> bytes:
 
 
 def created_at(keys: KeyRange, revision: int) -> bytes:
-    """Return the condition that a key was created at ``revision`` and still exists."""
+    """Build an etcd transaction condition: the key in the range ``keys`` exists and was created at ``revision``."""
     return _compare(keys, _EQUAL, _CREATE, revision)
 
 
 def changed_at(keys: KeyRange, revision: int) -> bytes:
-    """Return the condition that a key was last changed at ``revision``; 0 means a missing key."""
+    """Build an etcd transaction condition: the key in the range ``keys`` was last changed at ``revision``.
+
+    A revision of 0 requires that the key does not exist.
+    """
     return _compare(keys, _EQUAL, _MOD, revision)
 
 
@@ -180,9 +183,10 @@ _parse_txn, _parse_lease = first_message(txn_response), first_message(lease_resp
 def txn(
     conditions: Sequence[bytes], success: Sequence[bytes], failure: Sequence[bytes] = (), reads: bool = False
 ) -> EtcdRequest:
-    """Return the request for an etcd transaction.
+    """Build the request for an etcd transaction.
 
-    etcd runs the operations in ``success`` if all conditions are met, and otherwise those in ``failure``.
+    etcd runs the operations in ``success`` if all ``conditions`` are met, and otherwise those in ``failure``. Set
+    ``reads`` if the transaction only reads, and is therefore safe to repeat.
     """
     return EtcdRequest(b"/etcdserverpb.KV/Txn", (_txn(conditions, success, failure),), _parse_txn, reads)
 
@@ -204,7 +208,7 @@ def keepalive(leases: Sequence[int]) -> EtcdRequest:
 
 
 def authenticate(user: str, password: str) -> EtcdRequest:
-    """Return the request that logs in. Its reply is a token to send with later requests."""
+    """Build the request that logs in to etcd. etcd replies with an authentication token for later requests."""
     message = data(1, user.encode()) + data(2, password.encode())
     parse = first_message(lambda reply: dict(fields(reply))[2])
     return EtcdRequest(b"/etcdserverpb.Auth/Authenticate", (message,), parse, True)

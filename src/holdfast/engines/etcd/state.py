@@ -1,13 +1,14 @@
-"""What one link knows of its own claims, and the etcd leases that keep them alive.
+"""One client's record of the locks that it holds or waits for, and of the etcd leases that keep them alive.
 
-All claims with the same ttl share one etcd lease. So a claim enters and leaves by a single request, and one request
-renews all of them. This needs some care:
+Each held or awaited lock is an etcd key. All of a client's keys with the same TTL share one etcd lease. Acquiring or
+releasing a lock then takes a single request, and one request renews all of them. The sharing needs three rules:
 
-* A new claim must have its full ttl ahead. The etcd lease is longer than the claims' ttl by a quarter, and is extended
-  before a claim enters if too little is left; a busy process needs that seldom.
-* A claim that is no longer renewed must end, though its etcd lease goes on for the others. So before a lease is
-  extended, the overdue claims on it are deleted. If nobody extends the lease, all its claims end with it.
-* A claim that another client takes over moves to a lease of that client. In the meantime it has a lease of its own.
+* A new key must last for its full TTL. The etcd lease is therefore 25% longer than the TTL. If less than the TTL
+remains, the lease is extended before the key is added. A busy process rarely has to do that.
+* A key that is no longer renewed must go away, even while the lease lives on for other keys. Expired keys are therefore
+deleted before each extension. If nobody extends the lease, all its keys expire with it.
+* A client can hand a lock over to another client. The key has an etcd lease of its own during the handover, and then
+moves to a lease of the new client.
 """
 
 from __future__ import annotations
@@ -39,14 +40,14 @@ MAX_KEYS = 4096
 
 DELETED_AT_ONCE = 60
 
-# Tombstones (keys recording that a client has left a lock's queue) have an etcd lease of their own. The dict
-# `LinkState._current` stores etcd leases by TTL, so this impossible TTL serves as the dict key for that lease.
-_TOMBSTONES = -1.0
+# etcd leases are kept in a dict by their TTL. One extra lease serves the keys that record released locks (tombstones).
+# It is kept under -1, which cannot clash with a real TTL.
+_TOMBSTONE_LEASE_KEY = -1.0
 
 if sys.platform == "linux":
 
     def now() -> float:
-        """Return the time of a clock that goes on while this machine is suspended, in seconds."""
+        """Return the time in seconds, from a clock that keeps running while the machine is suspended."""
         return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 else:
@@ -67,15 +68,17 @@ class EtcdLease:
         self._check_at = 0.0  # This is the earliest time for the next scan of `claims` for expired locks.
 
     def is_fresh(self, ttl_s: float) -> bool:
-        """Return whether a lock with a TTL of ``ttl_s`` seconds can use this etcd lease without extending it first.
+        """Return whether this etcd lease has enough time left for a lock with a TTL of ``ttl_s`` seconds.
 
-        That requires at least ``ttl_s`` seconds, and at least 90% of the lease's full length, to remain.
+        The time left must be at least ``ttl_s``, and at least 90% of the lease's full length.
         """
         return self.end - now() >= max(ttl_s, 0.9 * self.length_s)
 
     def overdue(self) -> list[OwnClaim]:
-        """Return the lock requests whose own TTL has run out, but which still exist in etcd because they are attached
-        to this shared etcd lease.
+        """Return the lock requests on this etcd lease that were not renewed in time.
+
+        Several requests share the lease. While some keep renewing it, etcd also keeps the keys
+        of those that have stopped.
         """
         at = now()
         if at < self._check_at:
@@ -107,7 +110,7 @@ class OwnClaim:
         self.lease = lease
         self.end = 0.0
         self.leaving = False  # whether a request to delete this entry from the lock's queue was sent
-        # This is true if the lock was not granted at once, in which case other clients may be queued behind this one.
+        # Whether this client had to wait in the queue, rather than getting the lock at once.
         self.waited = False
         self.admitted = False
         self.wanted = False
@@ -137,7 +140,8 @@ class LinkState:
     def __init__(self, space: bytes) -> None:
         # Threads can share these attributes without a mutex, because each change is a single atomic step in CPython.
         self.space = space
-        # Maps (lock address, claim id) to the claim, which is this client's entry in that lock's queue.
+        # This client's entries in the queues of locks. The dict key is the lock's full name, such as
+        # "lock:invoice", and the entry's id.
         self.claims: dict[tuple[str, str], OwnClaim] = {}
         # These queue entries may or may not exist in etcd, because the request to create them got no reply. Each is
         # mapped to its slot: the number that makes its etcd key unique.
@@ -216,9 +220,9 @@ class LinkState:
         return lease
 
     def tombstone_lease(self) -> Operation[EtcdLease]:
-        lease = self._current.get(_TOMBSTONES)
+        lease = self._current.get(_TOMBSTONE_LEASE_KEY)
         if lease is None or lease.end - now() < TOMBSTONE_S:
-            lease = self._current[_TOMBSTONES] = yield from self.grant(int(1.5 * TOMBSTONE_S))
+            lease = self._current[_TOMBSTONE_LEASE_KEY] = yield from self.grant(int(1.5 * TOMBSTONE_S))
         return lease
 
     def grant(self, length_s: int) -> Operation[EtcdLease]:
@@ -231,8 +235,8 @@ class LinkState:
     def extend(self, leases: Sequence[EtcdLease]) -> Operation[None]:
         """Renew the given etcd leases with one keep-alive request.
 
-        Several locks may share one etcd lease. If any of these locks has already expired, its key is deleted first, so
-        that the renewal does not keep it alive.
+        Several locks can share one etcd lease, so a renewal would also prolong locks that their holders no longer
+        renew. To prevent that, first delete the etcd keys of such locks.
         """
         yield from self._delete_overdue(leases)
         sent = now()
@@ -275,7 +279,10 @@ class LinkState:
 
 
 def _delete(own: OwnClaim) -> EtcdRequest:
-    """Return the etcd transaction that deletes this client's entry in a lock's queue after the entry has expired."""
+    """Build the etcd transaction that deletes ``own``, an expired entry of this client in a lock's queue.
+
+    etcd does not delete the entry by itself while other entries keep their shared etcd lease alive.
+    """
     # The transaction deletes the key only if it still has this client's etcd lease and token, so it has no effect if
     # another client has taken over the lock.
     key = KeyRange(own.key)

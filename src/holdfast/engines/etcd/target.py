@@ -18,7 +18,10 @@ PORT = 2379
 
 
 class TlsSettings:
-    """The TLS options of a URL. Certificates are read again when their files have changed."""
+    """The TLS settings for connecting to etcd, taken from the query parameters of its URL.
+
+    If the certificate files change, they are reloaded for the next connection.
+    """
 
     def __init__(self, options: Mapping[str, str]) -> None:
         self._options = options
@@ -34,7 +37,8 @@ class TlsSettings:
     def context(self) -> ssl.SSLContext:
         """Return the TLS context for a new connection to etcd."""
         with contextlib.suppress(OSError, Misuse):
-            # Half-written certificate files raise an error, and the loaded certificates stay in use.
+            # Reloading fails while a certificate file is only half written. Ignore that error, and keep
+            # using the old certificates.
             if self._files and (versions := self._versions()) != self._read_at:
                 self._context, self._read_at = self.new_context("h2"), versions
         return self._context
@@ -81,7 +85,7 @@ class EtcdTarget:
         """A string that identifies the etcd cluster by its addresses. It is the same for all clients
         that list the same servers.
         """
-        # A loopback address leads to another server on each machine, so the machine's name is added.
+        # "localhost" means a different server on each machine, so include this machine's name in the result.
         local = any(host in ("localhost", "127.0.0.1", "::1") for host, _ in self.hosts)
         return f"etcd:{platform.node() + ':' if local else ''}{','.join(sorted(map(address_of, self.hosts)))}"
 

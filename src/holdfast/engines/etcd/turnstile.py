@@ -1,8 +1,10 @@
-"""The operations on turnstiles on etcd: enter, leave and renew.
+"""Acquiring, releasing and renewing locks on etcd.
 
-A claim is a key, and its token is the revision that created the key. Whatever an operation has read and decides by is a
-condition of the transaction that writes. The transaction that adds a claim also reads the queue, so that an operation
-takes one request.
+Each client that holds a lock or waits for it has one etcd key in the lock's queue. The revision that created the key is
+the client's fencing token.
+
+Writes use optimistic concurrency: each is a transaction that fails if the data it relies on has changed. The
+transaction that adds a key also reads the queue, so joining the queue takes only one request.
 """
 
 from __future__ import annotations
@@ -43,8 +45,8 @@ class TurnstileOperations:
         resent = name in state.unanswered
         slot = own.slot if own else state.unanswered.get(name, -1)
         taken: set[int] = set()
-        # `seen` is the etcd revision at which this client last read the lock's queue and found the lock
-        # available. It is 0 until then.
+        # A non-blocking attempt may join the queue only if nobody else has joined since this client last read it.
+        # `seen` is the etcd revision of that read, or 0 before the first one.
         seen = 0
         for _ in range(TRIES):
             sent = now()
@@ -94,7 +96,7 @@ class TurnstileOperations:
         try:
             queue = queue_of(reply.responses[1:], keys, reply)
         except Misuse:
-            # The queue has entries in the format of another version of holdfast, so remove this client's entry again.
+            # An incompatible version of holdfast is using this lock. Delete the key that this client has just added.
             yield [txn([created_at(KeyRange(key), reply.revision)], [delete(KeyRange(key))])]
             state.forget_unanswered(keys, claim.id)
             raise
@@ -184,8 +186,7 @@ class TurnstileOperations:
                 tried = True
                 (reply,) = yield [txn([created_at(key, own.token)], [delete(key)])]
             if isinstance(reply, Unavailable):
-                # `own.leaving` records that the queue entry may have been deleted. `Unavailable` means that this delete
-                # was not executed, so only an earlier attempt (`tried`) can have deleted it.
+                # etcd did not execute this delete, so reset the `leaving` flag to its previous value.
                 own.leaving = tried
             if not state.has_expired(own.lease, reply) and checked(reply).succeeded:
                 state.remove(own)
@@ -196,7 +197,8 @@ class TurnstileOperations:
         try:
             existed = yield from self._add_tombstone(keys, claim_id, tried)
         except EtcdFull:
-            # etcd's database is full. Delete the entry without storing a tombstone, so that it blocks no other client.
+            # etcd is full and cannot store a record of the release. At least remove this client from the lock's queue,
+            # so that it does not block others.
             yield from self._evict(keys, claim_id)
             raise
         if own is not None:
@@ -235,8 +237,8 @@ class TurnstileOperations:
             state.forget_unanswered(keys, claim_id)
             return existed_now
         raise Unavailable(
-            f"other clients changed {keys.turnstile.address} {TRIES} times during one attempt to leave its queue: "
-            "try again"
+            f"this client could not leave the queue of {keys.turnstile.address}, because other clients "
+            f"changed it {TRIES} times during the attempt: try again"
         )
 
     # The following methods renew the leases of clients that hold a lock or wait for one.
@@ -283,12 +285,12 @@ class TurnstileOperations:
             return keys, (keys.base, True), [get(keys.claims), keys.listing[1]]
         alone = own.admitted and claim.weight >= turnstile.capacity
         watched = own.wanted or (now() < own.list_at and self.watcher is not None and self.watcher.is_watching(own))
-        # If possible, read only this client's own etcd key instead of the whole queue. This matters for groups, which
-        # use a queue with one entry per member: if every member read all entries, the total cost would be quadratic.
+        # If possible, read only this client's own etcd key. A queue can be long, for example when it lists all live
+        # processes of a group. If each of them read the whole queue, the total cost would be quadratic.
         if (alone and watched) or (turnstile.announces and not claim.weight):
             return own.keys, (own.key, False), [get(KeyRange(own.key), keys_only=True)]
-        # Read the lock's whole queue, and schedule the next full read for one TTL from now. These periodic reads are
-        # needed even while an etcd watch reports changes of the queue, because a watch can fail silently.
+        # An etcd watch can fail silently, so the lock's whole queue must also be read regularly. Read it now, and again
+        # after this client's TTL has passed once more.
         own.list_at = now() + claim.ttl_s
         return own.keys, (own.keys.base, False), own.keys.listing
 
@@ -316,10 +318,11 @@ class TurnstileOperations:
 
 def _enter(keys: TurnstileKeys, key: bytes, claim: Claim, lease: EtcdLease, seen: int | None) -> EtcdRequest:
     """Return the etcd request that adds an entry to the queue of a lock."""
-    # The request is a transaction that fails in three cases. First, `key` already exists. Second, a tombstone shows
-    # that this entry was already released. Third, another client has joined the queue since the etcd revision `seen`.
-    # If `seen` is None, the third case is instead that a queued client disagrees about the lock's number of permits.
+    # The transaction fails if `key` already exists. It also fails if the request is stale: a key called a tombstone
+    # records that the client has since released the lock or given up.
     own, tombstone = KeyRange(key), keys.tombstone(claim.id)
+    # A blocking attempt (`seen` is None) requires that all queued clients agree on the lock's number of permits.
+    # A non-blocking attempt requires that nobody has joined the queue since the etcd revision `seen`.
     others = keys.same_capacity if seen is None else [created_before(keys.claims, seen + 1)]
     value = b'{"id":%b,"owner":%b,"payload":"%b","entered_at":%.3f}' % (
         _json(claim.id), _json(claim.owner), base64.b64encode(claim.payload), wall(),

@@ -1,8 +1,11 @@
-"""Signals on etcd: a claim is admitted, wanted or gone, or an announcing turnstile has changed.
+"""Watching the etcd keys of locks, to notify a client when something changes.
 
-A waiting claim watches only the claims that keep it waiting, so that a release wakes nobody in vain. The first waiter
-watches the deletions of all claims of its turnstile, its own included. So it knows without another request that it is
-admitted.
+A client is notified when it gets a lock, when another client wants its lock, and when it loses a lock. It can also be
+notified of every change to a queue, for example to follow the members of a group.
+
+Each holder or waiter of a lock has one etcd key. A waiter watches only the keys of the clients that block it, so a
+release wakes nobody needlessly. The first waiter watches for the deletion of any key of the lock, including its own. It
+can therefore tell without another request that it has got the lock.
 """
 
 from __future__ import annotations
@@ -98,9 +101,8 @@ class ClaimWatcher:
     def _on_deletion_for_first(
         self, own: OwnClaim, blocker: bytes, admitted_if: Sequence[KeyCondition]
     ) -> WatchCallback:
-        # This callback is for the first waiter in a lock's queue. It must know whether its own key was deleted
-        # before that of the client ahead (`blocker`). etcd orders events only within one watch, so a single
-        # watch covers the whole queue.
+        # The first waiter gets the lock when the key `blocker` is deleted, but only if its own key still exists then.
+        # It therefore watches both keys with a single watch, because etcd orders events only within one watch.
         check = self._on_deletion(own, blocker, admitted_if)
 
         def on_events(events: list[WatchEvent] | None) -> None:
@@ -122,8 +124,9 @@ class ClaimWatcher:
             self._on_loop(self._watch_admitted, own, queue)
 
     def is_watching(self, own: OwnClaim) -> bool:
-        """Return whether an etcd watch is active that tells this client when others start
-        waiting for a lock that it holds.
+        """Return whether a working etcd watch would tell a lock's holder about new waiters.
+
+        ``own`` is the holder's entry in the lock's queue.
         """
         watch = own.watches.get(own.keys.base)
         return watch is not None and watch.started.done() and self._watches.connected

@@ -1,7 +1,8 @@
-"""Watches on keys of etcd, which all share one gRPC call of one connection.
+"""Watches on etcd keys. All watches of a client share one connection and one gRPC stream.
 
-Each watch starts from the revision at which its keys were read. After a break of the connection it starts again from
-the last reported revision, and its owner reads the keys once more: etcd may have compacted the history in between.
+Each watch starts at the revision at which its keys were read. After a reconnect, it resumes from the last
+revision that it reported. etcd may have compacted its history in the meantime, so the watch's callback is also
+told to read the keys again.
 """
 
 from __future__ import annotations
@@ -76,11 +77,11 @@ class KeyWatch:
 
     def on_started(self, revision: int) -> None:
         """Process etcd's message that the watch has started."""
-        # If any changes to the keys may have been missed before the watch started, report that by calling
-        # `self.callback` with None.
+        # Events may have been missed if the watch was restarted, or if it started later than requested. The
+        # callback is then called with None.
         from_now, restarted = self._starts_from_now, self._starts > 1
         missed = restarted or (from_now and not 0 < revision < self.revision)
-        if missed:  # after a restart, etcd may leave out deleted history without a warning (etcd-io/etcd#18089)
+        if missed:  # a resumed watch may silently skip events that etcd has compacted (etcd-io/etcd#18089)
             self.complete_from = revision or MAX_REVISION
         if from_now or not self.revision:
             self.revision = max(self.revision, revision + 1)
@@ -156,7 +157,7 @@ class KeyWatches:
             try:
                 await self._watch()
             except HoldfastError as error:
-                log.info("the connection for watches on etcd was lost and is opened again: %s", error)
+                log.info("the connection for watches on etcd was lost; reconnecting: %s", error)
             finally:
                 self._connection = self._call = None
             members.failed(member, "the connection of the watches broke")

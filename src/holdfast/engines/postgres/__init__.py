@@ -1,3 +1,3 @@
-"""The PostgreSQL engine: locks and cells in a schema of a database."""
+"""The PostgreSQL backend, which keeps locks and stored values in one schema of a database."""
 
 from .target import Postgres as Postgres

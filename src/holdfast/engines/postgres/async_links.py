@@ -109,7 +109,8 @@ class AsyncPostgresLink:
         self._loop = asyncio.get_running_loop()
         if self._connecting is None:
             self._connecting = asyncio.create_task(self._connect(timeout_s), name="holdfast-postgres-connect")
-            # Read the exception, because asyncio would log it if all waiting tasks were cancelled.
+            # If all callers are cancelled, nobody sees a failure to connect. Fetch the task's exception, so that
+            # asyncio does not log "Task exception was never retrieved".
             self._connecting.add_done_callback(lambda task: task.cancelled() or task.exception())
         try:
             async with asyncio.timeout(timeout_s):

@@ -1,7 +1,8 @@
-"""Deletes rows that nobody needs any more, a few at a time. Every client that makes calls does so now and then.
+"""Deleting obsolete rows from holdfast's PostgreSQL tables. Every active client deletes a few from time to time.
 
-A turnstile's row keeps its last token. It is deleted an hour after its last use: from then on a token from the server's
-clock is higher, unless that clock is set back by more than an hour.
+Each lock has a row that stores its last fencing token. The row is deleted an hour after the lock's last use. New
+tokens come from the server's clock, so by then they are higher than the deleted one. This fails only if the clock is
+set back by more than an hour.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Opening connections with libpq, taking over those that a user's function opened, and waiting for sockets."""
+"""Low-level helpers for connecting to PostgreSQL with libpq, and for waiting on sockets.
+
+A connection is either opened here, or obtained from a function that the user supplies.
+"""
 
 from __future__ import annotations
 
@@ -80,7 +83,9 @@ def ready_sockets(until: float, *sockets: int, writes: bool = False) -> set[int]
 
 
 def wait_until_ready(socket: int, until: float, writes: bool = False) -> None:
-    """Wait until a socket can be read or, with ``writes``, read or written."""
-    # Raise TimeoutError if `time.monotonic()` reaches `until` first.
+    """Wait until ``socket`` is readable. If ``writes`` is true, also return when it is writable.
+
+    Raises `TimeoutError` if `time.monotonic()` reaches ``until`` first.
+    """
     if not ready_sockets(until, socket, writes=writes):
         raise TimeoutError

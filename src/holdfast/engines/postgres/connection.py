@@ -1,7 +1,10 @@
-"""One connection to PostgreSQL: opened, checked and prepared; then its calls are pipelined, each as a transaction.
+"""A single connection to PostgreSQL, which sends queries in a pipeline and runs each in its own transaction.
 
-Calls go directly to libpq, which does the protocol, TLS and authentication. They skip psycopg's layer above it, because
-a lock is only two round trips, and that layer would take a good part of their time.
+A new connection first checks the server and prepares its statements.
+
+Queries go directly to libpq, which handles the protocol, TLS and authentication. psycopg's layer on top of
+libpq is bypassed for speed. Acquiring and releasing a lock takes only two round trips, and that layer would
+add noticeably to their time.
 """
 
 from __future__ import annotations
@@ -229,7 +232,7 @@ class PostgresConnection:
         """Return the query results that have arrived from PostgreSQL, as ``(waiter, result)`` pairs. ``waiter`` is the
         object that was passed to `send` with the query.
         """
-        # Raise `OutcomeUnknown` if the connection is lost.
+        # If the connection turns out to be lost, this method raises `OutcomeUnknown`.
         done: list[tuple[Any, Any]] = []
         pg = self.pg
         try:

@@ -1,7 +1,11 @@
-"""The PostgreSQL engine. Each operation calls one stored function, which locks the turnstile's row first, and commits.
+"""The PostgreSQL backend for locks and stored values.
 
-Locks survive whatever the server's commits survive: a crash with recovery, or a failover to a synchronous standby. If
-commits are lost, tokens still rise, as long as the new server's clock is not behind the old one's.
+Each operation is one transaction that calls one stored function. For an operation on a lock, the function begins by
+locking the table row of that lock.
+
+Locks are as durable as the server's commits. They survive a crash with recovery, and a failover to a
+synchronous standby. Even if a failover loses commits, fencing tokens keep increasing, provided the new server's
+clock is not behind the old one's.
 """
 
 from __future__ import annotations
@@ -64,9 +68,12 @@ _TRUE, _FALSE = b"t", b"f"
 class PostgresEngine:
     """Locks and other shared state in a PostgreSQL database.
 
-    ``target`` is a URL (``postgresql://`` or ``postgres://``, with all options of libpq), a psycopg pool, a function
-    that returns new psycopg connections, or a `Postgres` with options. The engine opens its own connections, and uses
-    only the settings of a pool.
+    ``target`` says how to connect. It is one of these:
+
+    * A ``postgresql://`` or ``postgres://`` URL, which may contain any libpq option.
+    * A psycopg pool. holdfast copies the pool's connection settings, and opens its own connections.
+    * A function that returns a new psycopg connection at each call.
+    * A `Postgres` object, which combines one of the above with further options.
     """
 
     def __init__(self, target: Any, namespace: str = "") -> None:
@@ -77,7 +84,10 @@ class PostgresEngine:
 
     @property
     def capabilities(self) -> Capabilities:
-        """The features of this engine. ``signals`` is False if a pooler such as PgBouncer prevents notifications."""
+        """The features that this PostgreSQL backend supports.
+
+        Notifications are reported as unsupported if a pooler such as PgBouncer blocks them.
+        """
         tied = self.target.ends_with_connection
         return replace(CAPABILITIES, signals=not self.target.polls, tied=tied, renewed_by_any=not tied)
 
@@ -235,8 +245,8 @@ def _parse_enter(turnstile: Turnstile, reply: bytes) -> ClaimStatus:
     # Raise `Misuse` if the queue is in use with a different capacity.
     if reply.startswith(b"C "):
         raise rule.other_capacity(turnstile, int(reply[2:]))
-    # The first four fields of the reply are the status of the lock request. A fifth may follow, which is needed only
-    # for waiting on PostgreSQL advisory locks (see turns.sql).
+    # Only the first four fields of the reply are needed here. Any further fields tell a waiting client which PostgreSQL
+    # advisory lock to block on (see turns.sql).
     return _status(*reply.split()[:4])
 
 
@@ -286,8 +296,8 @@ def _cell_snapshot(rows: Sequence[BinaryRow]) -> CellSnapshot:
         return CellSnapshot()
     head = rows[0]
     return CellSnapshot(
-        # If the cell has a value, it is in the first row, which then has no key. All other rows
-        # are the cell's keyed entries.
+        # The query returns a main value and a dictionary, one item per row. The main value has no key,
+        # and comes first if it exists.
         value=head.data(4) if head.data(3) is None else None,
         version=head.number_at(0),
         token=head.number_at(1),

@@ -1,4 +1,7 @@
-"""The exceptions of holdfast for errors of PostgreSQL. A call that was refused was rolled back: it changed nothing."""
+"""Translating PostgreSQL errors into holdfast's exceptions.
+
+When PostgreSQL rejects a call, it rolls the transaction back, so the call has changed nothing.
+"""
 
 from __future__ import annotations
 
@@ -67,13 +70,18 @@ def server_error(state: str, text: str, where: str, grant_commands: str) -> Hold
 def read_only(where: str, text: str) -> Unavailable:
     """Return the exception for a PostgreSQL server that accepts no writes."""
     return Unavailable(
-        f"PostgreSQL at {where} takes no writes ({text}): connect to the primary (it is found if the URL "
-        "names all hosts), or set default_transaction_read_only = off for this role"
+        f"PostgreSQL at {where} takes no writes ({text}): connect to the primary, or list all hosts in the "
+        "URL so that holdfast can find it; if this is the primary, set default_transaction_read_only = off "
+        "for this role"
     )
 
 
 def not_connected(text: str, where: str, tried_s: float) -> HoldfastError:
-    """Return the exception for a failed attempt to connect. ``text`` is libpq's error message."""
+    """Return the exception for a failed attempt to connect to PostgreSQL.
+
+    ``text`` is libpq's error message, and ``where`` is the server's address. ``tried_s`` is how long
+    the attempt took, in seconds.
+    """
     text = " ".join(text.split())
     if any(words in text for words in ("authentication failed", "no password supplied", "no pg_hba.conf entry")) or (
         "role" in text and "does not exist" in text

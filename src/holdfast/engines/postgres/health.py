@@ -113,7 +113,11 @@ def access_of(pg: Any) -> ServerAccess | None:
 
 
 def _pooler(queries: _HealthQueries, pid: int) -> str:
-    """Return in which mode a connection pooler such as PgBouncer works, or "none" without a pooler."""
+    """Detect a connection pooler such as PgBouncer, and return its mode: "none", "statement",
+    or "transaction or session".
+
+    ``queries`` runs SQL on the connection to examine. ``pid`` is the result of ``pg_backend_pid()`` on that connection.
+    """
     # `pid` is the process id of the server session. Through a pooler it differs from the one that libpq reports.
     if pid == queries.connection.pg.backend_pid:
         return "none"

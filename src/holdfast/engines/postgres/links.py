@@ -1,4 +1,4 @@
-"""The connections of one client to PostgreSQL, for threads."""
+"""The PostgreSQL connections of a synchronous client, shared by all its threads."""
 
 from __future__ import annotations
 
@@ -76,9 +76,9 @@ class PostgresLink:
     def _enter(self, request: Request[T], turn: TurnWait, until: float) -> T:
         """Send ``request``, which adds this client to a lock's queue, and return its result. ``until`` is the deadline.
 
-        If the client has to wait, the connection is kept for that wait where possible, and ``turn`` tracks it. The
-        connection blocks on a PostgreSQL advisory lock held by the preceding client in the queue, and so wakes as
-        soon as that client leaves.
+        If the client has to wait, it tries to keep the connection, and stores it in ``turn``. That
+        connection then blocks on a PostgreSQL advisory lock held by the client ahead in the queue. It wakes
+        as soon as that client leaves.
         """
         try:
             with (borrowed := _BorrowedConnection(self._pool, until)) as connection:
@@ -94,10 +94,10 @@ class PostgresLink:
         return self._call(request, until)
 
     def _pass_on(self, request: Request[T], own: PostgresConnection, until: float) -> T:
-        """Release a lock by running ``request``, and wake the next client in the lock's queue.
+        """Send ``request``, which releases a lock, and wake the next client in the queue. ``until`` is the deadline.
 
-        The next client is waiting for a PostgreSQL advisory lock that this client holds on the connection ``own``. The
-        request is therefore sent on that connection, where it also releases the advisory lock.
+        ``own`` is the connection to use. The next client is blocked on a PostgreSQL advisory lock, which only
+        this connection can release.
         """
         with _BorrowedConnection(self._pool, until, own) as connection:
             (reply,) = connection.exchange([self._turns.passing_on(request.body, connection)], _left_s(until))
@@ -199,15 +199,15 @@ def _left_s(until: float) -> float:
 
 
 def connect_for_calls(target: Postgres, until: float, made: Any = None) -> PostgresConnection:
-    """Return a PostgreSQL connection that is prepared for lock requests (as opposed to listening for notifications).
-    ``until`` is the deadline for connecting.
+    """Return a PostgreSQL connection that is ready for lock requests. ``until`` is the deadline for connecting.
+
+    ``made`` is an existing psycopg connection to use. If it is None, open a new one.
     """
-    # `made` is an existing psycopg connection to use. If it is None, a new connection is opened.
     if made is None and target.make is not None:
         if target.is_asynchronous:
             raise Misuse(
-                "the given connection function makes connections for asyncio, which a blocking client cannot "
-                "use: give it to holdfast.aio.connect()"
+                "the given function returns connections for asyncio, which a blocking client cannot use: "
+                "pass the function to holdfast.aio.connect() instead"
             )
         made = target.make()
     connection = PostgresConnection(target, max(0.05, until - monotonic()), made)

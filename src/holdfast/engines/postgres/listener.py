@@ -1,6 +1,7 @@
-"""The connection that receives notifications (LISTEN/NOTIFY).
+"""Receiving PostgreSQL notifications (LISTEN/NOTIFY) on a dedicated connection.
 
-A thread of its own reads it, checks it, and reconnects.
+A background thread reads the notifications. It pings the server when the connection is quiet, and
+reconnects after a failure.
 """
 
 from __future__ import annotations
@@ -82,10 +83,9 @@ class PostgresListener:
     def start(self, probe: Probe, timeout_s: float) -> None:
         """Connect to PostgreSQL, and start the thread that receives notifications.
 
-        If listening uses a separate URL, call ``probe`` to send a test notification, and raise `Misuse` unless it
-        arrives within ``timeout_s`` seconds.
+        The user may have set ``listen_url=``, so that notifications use a different URL than queries. In that case,
+        call ``probe`` to send a test notification. Raise `Misuse` if it does not arrive within ``timeout_s`` seconds.
         """
-        # `probe` sends a notification, to test whether notifications arrive.
         until = monotonic() + timeout_s
         self._connect(until)
         self._thread.start()
@@ -99,7 +99,11 @@ class PostgresListener:
                 )
 
     def add(self, channel: str, address: str, timeout_s: float) -> None:
-        """Subscribe to the notifications of a queue, and wait until the server has confirmed that."""
+        """Subscribe to the PostgreSQL notification channel ``channel``, and wait until the server confirms it.
+
+        ``address`` names the lock or group whose changes the channel reports. Raises `Unavailable` if there is no
+        confirmation within ``timeout_s`` seconds.
+        """
         with self._changed:
             self._channels[channel] = address
         self.wake()

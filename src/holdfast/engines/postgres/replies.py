@@ -1,4 +1,8 @@
-"""The results of calls for both kinds of link: parsed, turned into errors, or a reason to send the call again."""
+"""Handling PostgreSQL's replies, for both the synchronous and the asyncio client.
+
+Each reply is either parsed into a result or turned into an exception. Some errors cause the
+query to be sent again instead.
+"""
 
 from __future__ import annotations
 

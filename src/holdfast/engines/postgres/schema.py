@@ -1,4 +1,7 @@
-"""holdfast's schema in the database, the statements that call its functions, and the binary form of their values."""
+"""The SQL that creates holdfast's PostgreSQL schema, and the statements that call its stored functions.
+
+This module also handles PostgreSQL's binary format for the parameters and results of those statements.
+"""
 
 from __future__ import annotations
 
@@ -146,8 +149,8 @@ def script(schema: str) -> bytes:
 
 def is_current(schema: str) -> str:
     """Return an SQL expression that is true if the schema has all columns and functions of this release."""
-    # Test for the two things that schemas created by older releases lack: the column for resizing a semaphore, and the
-    # function for waking only the next waiting client by an advisory lock.
+    # Schemas from older versions of holdfast lack two things, so test for both. One is the column needed to resize a
+    # semaphore. The other is the most recently added stored function.
     return f"({_has_sizes(schema)} AND pg_catalog.to_regprocedure('\"{schema}\".{_NEWEST}') IS NOT NULL)"
 
 
@@ -163,8 +166,9 @@ def _has_sizes(schema: str) -> str:
 
 
 def extension(schema: str) -> str:
-    """Return the SQL that upgrades holdfast's tables and functions in ``schema``, if an older
-    release of holdfast created them.
+    """Return an SQL script that adds the columns and functions that ``schema`` lacks.
+
+    The script upgrades a schema created by an older version of holdfast. It leaves an up-to-date schema unchanged.
     """
     # The SQL changes nothing if the current database role does not own the schema, or if other transactions keep the
     # table locked. The lock_timeout below is shorter than PostgreSQL's deadlock timeout, so that the upgrade gives up

@@ -31,10 +31,10 @@ class SharedPostgresConnection:
         return self.connection.closed
 
     async def exchange(self, calls: Sequence[Call], timeout_s: float, begins: bool) -> list[Any]:
-        """Send several SQL calls in one pipeline. Return the result of each, or an exception if
-        it does not arrive in time.
+        """Send several SQL calls in one pipeline, and return a list of their results.
 
-        With ``begins``, each call runs in an explicit READ COMMITTED transaction.
+        If a result does not arrive within ``timeout_s`` seconds, the list has an exception object in its place. If
+        ``begins`` is true, each call is wrapped in an explicit READ COMMITTED transaction.
         """
         if self.closed:
             lost = Unavailable(f"the connection to PostgreSQL at {self.connection.where} was lost before this call")

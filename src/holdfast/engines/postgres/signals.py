@@ -22,8 +22,9 @@ POLL_S = 0.2
 
 
 class SignalPoller:
-    """A background thread that makes a client poll its locks several times a second. It is used when notifications from
-    PostgreSQL (LISTEN/NOTIFY) cannot reach the client.
+    """A background thread that stands in for PostgreSQL notifications (LISTEN/NOTIFY) when they cannot reach a client.
+
+    Several times a second, it makes the client ask the server whether its locks have been granted or lost.
     """
 
     def __init__(self, resync: Callable[[], None]) -> None:
@@ -51,13 +52,12 @@ class SignalSource:
         self._target = target
         self._inbox = inbox
         self._probe = probe
-        # Take this mutex only in functions run by `in_own_thread`. In the main thread, a signal
-        # handler could deadlock on it.
+        # Never take this mutex in the main thread, where a signal handler could deadlock on it. Run such code in a
+        # helper thread, by passing it to `in_own_thread`.
         self._lock = threading.Lock()
         self._listener: PostgresListener | None = None
         self._poller: SignalPoller | None = None
-        # These are the ids of this client's lock requests whose leases are tied to the LISTEN connection. They end
-        # if that connection is lost.
+        # The ids of the lock requests that the server cancels if this client's LISTEN connection is lost.
         self._tied: set[str] = set()
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
@@ -92,7 +92,11 @@ class SignalSource:
         return True
 
     def _has_to_poll(self, timeout_s: float) -> bool:
-        """Return whether notifications cannot arrive, because all connections go through a pooler such as PgBouncer."""
+        """Return whether this client must poll, because PostgreSQL notifications cannot reach it.
+
+        That is the case if all its connections go through a pooler such as PgBouncer, which does not reliably forward
+        notifications. The test for a pooler may take up to ``timeout_s`` seconds.
+        """
         return not self._target.listens_elsewhere and self._probe(None, timeout_s)
 
     def _connected(self, timeout_s: float) -> PostgresListener:

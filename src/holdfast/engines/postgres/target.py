@@ -1,4 +1,7 @@
-"""How to connect to a PostgreSQL: by a URL, by a pool's settings, or by a function that makes connections."""
+"""The settings for connecting to a PostgreSQL server.
+
+The user supplies a URL, a psycopg pool whose settings are copied, or a function that opens connections.
+"""
 
 from __future__ import annotations
 
@@ -25,14 +28,18 @@ _IDENTIFIER = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,62}")
 
 
 class Postgres:
-    """A PostgreSQL server with options, for `holdfast.connect`.
+    """The settings for using a PostgreSQL database with holdfast. Pass an instance to `holdfast.connect`.
 
     ``source`` is a URL, a ``psycopg_pool`` pool, or a function that returns a new ``psycopg`` connection at each call.
-    Only the settings of a pool are used: holdfast opens its own connections.
+    holdfast copies only the settings of a pool, and opens its own connections.
 
-    ``schema`` is the name of the database schema for holdfast's tables. ``listen_url`` is a second URL of the same
-    database that does not go through a transaction pooler. With ``ends_with_connection`` a lock is released as soon as
-    the server notices that the holder's connection is closed. A short network failure can cause that, too.
+    ``schema`` is the name of the database schema for holdfast's tables.
+
+    ``listen_url`` is a second URL of the same database, used to receive notifications (LISTEN/NOTIFY). Set it if
+    ``source`` goes through a transaction pooler, and make it bypass the pooler.
+
+    If ``ends_with_connection`` is true, a lock is released as soon as the server notices that its holder's connection
+    is closed. Even a short network failure can then make a holder lose its lock.
     """
 
     def __init__(
@@ -122,20 +129,23 @@ def parse_url(url: str) -> dict[str, Any]:
         # Repeat the error only if it names an unknown option, because other errors may quote the password.
         text, query = " ".join(str(error).split()), url.partition("?")[2]
         why = f": {text}" if "invalid URI query parameter" in text and "@" not in query and "%40" not in query else ""
-        raise Misuse(f"libpq rejects this postgresql:// URL{why or '; ' + _PASSWORD}") from None
+        raise Misuse(f"libpq rejects this postgresql:// URL{why or '; ' + _ESCAPING_HINT}") from None
     hosts, ports = str(params.get("host", "")).split(","), str(params.get("port", "")).split(",")
     if any("@" in host for host in hosts) or not all(port == "" or is_port(port) for port in ports):
-        raise Misuse(f"the host or port in this postgresql:// URL is not valid; {_PASSWORD}")
+        raise Misuse(f"the host or port in this postgresql:// URL is not valid; {_ESCAPING_HINT}")
     if len(ports) > 1 and len(ports) != len(hosts):
         raise Misuse(f"the URL has {len(hosts)} hosts and {len(ports)} ports: give one port, or one for each host")
     return dict(params)
 
 
-_PASSWORD = "in a password, the characters / ? # @ : [ ] % must be written as %2F %3F %23 %40 %3A %5B %5D %25"
+_ESCAPING_HINT = "in a password, the characters / ? # @ : [ ] % must be written as %2F %3F %23 %40 %3A %5B %5D %25"
 
 
 def _split_options(url: str) -> tuple[str, dict[str, str]]:
-    """Split the options of holdfast from a PostgreSQL URL. Return the URL without them, and the options."""
+    """Remove holdfast's own options, such as ``schema=``, from a PostgreSQL URL.
+
+    Return the remaining URL and a dict of the removed options.
+    """
     login = re.match(r"\w*://[^@/]*@", url)  # In this part of the URL, libpq treats a ? as a part of the password.
     base, mark, query = url[login.end() if login else 0 :].partition("?")
     if not mark:

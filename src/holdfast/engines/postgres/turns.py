@@ -1,6 +1,10 @@
-"""Waiting for turn locks, so that PostgreSQL wakes only the client whose turn it is. The file turns.sql explains them.
+"""Waiting for a lock on PostgreSQL in such a way that a release wakes only the next client in the queue.
 
-The thread that waits for a lock does this itself. Only one thread of a client does so at a time; others are notified.
+Each queued client holds a PostgreSQL advisory lock, called its turn lock. The client behind it blocks on that advisory
+lock. The file turns.sql has the details.
+
+The blocking query is run by the thread that wants the lock, with no background thread involved. Only one thread per
+client can wait this way at a time. Its other threads are woken through LISTEN/NOTIFY.
 """
 
 from __future__ import annotations
@@ -64,8 +68,9 @@ def release_turn_lock(connection: PostgresConnection) -> Call:
 
 
 class TurnWait:
-    """The state of one thread that waits for its turn at a lock, by blocking on a PostgreSQL advisory lock that the
-    client ahead of it in the queue holds.
+    """The state of one thread while it waits in a lock's queue.
+
+    The thread blocks on a PostgreSQL advisory lock, which the client ahead of it holds until it leaves the queue.
     """
 
     __slots__ = ("claim", "connection", "reader", "thread")
@@ -80,21 +85,21 @@ class TurnWait:
 
 
 class TurnWaits:
-    """A helper that lets a thread wait for its turn in a lock's queue by blocking on a PostgreSQL advisory lock.
+    """A helper that lets a thread wait in a lock's queue by blocking on a PostgreSQL advisory lock.
 
-    The client just ahead in the queue holds that advisory lock, so a release wakes only the next client. This class
-    implements the `SignalReading` protocol for PostgreSQL connections.
+    The client just ahead in the queue holds that advisory lock, so a release wakes only the next client. The waiting
+    thread reads the server's answer itself, through the methods of the `SignalReading` protocol.
     """
 
     def __init__(self, pool: PostgresPool) -> None:
         self.deliver: Deliver = lambda signal: None
         self._pool = pool
-        # Only one thread at a time may wait for an advisory lock, and this dictionary holds its wait. Threads compete
-        # for that place with the atomic `setdefault`, so exactly one of them gets it.
+        # Only one thread at a time may wait for an advisory lock. Its `TurnWait` is stored here under the key "". A
+        # dict is used because `setdefault` is atomic: if several threads try at once, exactly one succeeds.
         self._turns: dict[str, TurnWait] = {}
         self._threads = threading.local()
-        # While the thread that waited for the advisory lock is delivering the result, this is its thread id, so that
-        # `interrupt` does not wake it needlessly. Otherwise it is 0.
+        # The id of the thread that has just woken up and is running the `deliver` callback, or 0. That
+        # thread needs no further wake-up.
         self._delivering = 0
         # These connections are busy with an abandoned query: it is still waiting for an advisory lock on the server,
         # although the client has given up.
@@ -112,8 +117,8 @@ class TurnWaits:
         if (nowait, weight, capacity, channel, tied) != (b"f", b"1", b"1", b"", b"f"):
             return None
         if address is None or b":semaphore:" in address:
-            # Waiting on the preceding client's advisory lock works only for exclusive locks. A semaphore never counts
-            # as one, even with a single permit, because its number of permits may change.
+            # This way of waiting works only for locks with a single holder. Even a semaphore with one permit is ruled
+            # out, because it may be resized.
             return None
         turn = TurnWait()
         return turn if self._turns.setdefault("", turn) is turn else None
@@ -122,15 +127,15 @@ class TurnWaits:
         address, claim, _, _, ttl, _, _, inbox, _, owner, payload = call[1]
         calls: list[Call] = [(ENTER_IN_TURN, (address, claim, ttl, inbox, owner, payload))]
         if connection.turn is not None:
-            # Each client in a lock's queue holds a PostgreSQL advisory lock (its "turn lock"), on which the next client
-            # blocks. A connection holds only one of these at a time, so first release the one left from an earlier lock
-            # request. That request has ended, or can continue without it.
+            # A queued client holds a PostgreSQL advisory lock, which the client behind it waits for. This connection
+            # still has one from an earlier request, and may hold only one at a time. Release it first; the earlier
+            # request does not depend on it.
             calls.insert(0, release_turn_lock(connection))
         reply = connection.exchange(calls, timeout_s, last=(AWAIT_TURN, (address, b"%d" % (WAIT_S * 1000))))[-1]
         if not _waits_for_turn(_text(reply)) and not connection.closed:
-            # There is nothing to wait for, but the statement `AWAIT_TURN` sent above runs anyway, even after an
-            # error. Discard its result. Otherwise a later wait on this connection would read it, and could wrongly
-            # conclude that it has the lock.
+            # This client does not have to wait, or the request failed. But `AWAIT_TURN` was sent in the same
+            # pipeline, so its result still arrives. Discard it, or a later wait on this connection could mistake
+            # it for a grant of the lock.
             connection.finish(UNLOCK_S)
         return reply
 
@@ -158,8 +163,8 @@ class TurnWaits:
         claim = call[1][1]
         turn = self._turns.get("")
         if turn is not None and turn.claim == claim and turn.reader is None:
-            # No thread is waiting on this request's connection, so it can be given up here. If a thread were waiting,
-            # that thread would give it up itself, in `end`.
+            # The lock request is being withdrawn before any thread began to wait for it, so clean up its wait here.
+            # Otherwise the waiting thread does the cleanup when it stops.
             self.forget(turn)
         for connection in self._pool:
             if connection.turn is not None and connection.turn.claim == claim:
@@ -206,8 +211,8 @@ class TurnWaits:
         if result is not None and turn is not None and connection is not None:
             turn.connection = None
             self._pool.give_back(connection)
-            # Turn the query's result into notifications for the waiting thread. If the lock was not granted, send
-            # `NUDGE`, which makes that thread ask the server for its status and then wait for ordinary notifications.
+            # The query that waited for the lock has returned, so report the outcome. If the lock was not granted,
+            # report `NUDGE`. The thread then asks the server for its status, and goes on waiting through LISTEN/NOTIFY.
             self._delivering = threading.get_ident()
             try:
                 for kind in _SIGNALS.get(_text(result), (model.NUDGE,)):
@@ -216,8 +221,9 @@ class TurnWaits:
                 self._delivering = 0
 
     def interrupt(self) -> None:
-        # Skip the wake-up only if the waiting thread is itself delivering a notification. It is needed even when a
-        # signal handler calls this in the waiting thread, because Python resumes the wait after the handler.
+        # A thread that is delivering a notification is already awake. In all other cases, send the
+        # wake-up. That includes a call from a signal handler in the waiting thread, because Python resumes
+        # the wait after the handler.
         if threading.get_ident() != self._delivering:
             with contextlib.suppress(OSError):  # the socket's buffer is full, so the thread wakes anyway
                 self._wake_sender.send(b"\0")
@@ -252,9 +258,9 @@ class TurnWaits:
 
 
 def _waits_for_turn(reply: bytes) -> bool:
-    """Return whether this client must wait for the advisory lock of the client ahead of it in a lock's queue.
+    """Return whether this client should wait for its turn by blocking on a PostgreSQL advisory lock.
 
-    ``reply`` is the result of the SQL function ``enter_in_turn``, which added this client to the queue.
+    ``reply`` is the result of the SQL function ``enter_in_turn``, which has just added the client to a queue.
     """
     return reply.split()[5:] not in ([], [b"0"])
 

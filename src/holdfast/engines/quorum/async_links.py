@@ -94,8 +94,8 @@ class AsyncQuorumLink:
                 await lock.acquire()
         except TimeoutError:
             raise OutcomeUnknown(
-                "this request timed out before it was sent, because an earlier request for the same attempt "
-                "to acquire the lock is still running"
+                "an earlier request for this lock is still running and may yet take effect; the new request "
+                "timed out waiting for it, and was not sent"
             ) from None
         try:
             return request.parse(await self._run(start, until))

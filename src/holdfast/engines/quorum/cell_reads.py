@@ -1,9 +1,15 @@
-"""Reading a cell that a majority of the nodes keeps. No I/O, see `rounds`.
+"""Reading a value that is replicated on several independent Redis servers. Such a value is called a cell.
 
-If a majority has the same content, it is the last successful put, and is returned. A minority may have newer content
-from a put that was not confirmed. If there is no such majority, the read first copies the newest content to one (the
-write-back of Attiya, Bar-Noy and Dolev), so that no later read returns an older one. A node whose fence was raised by a
-later opening refuses the copy, since that opening may have chosen other content.
+If a majority of the servers has the same content, that content is the last successful write, and is returned. A
+minority may have newer content, from a write that was never confirmed.
+
+If no majority agrees, the reader first copies the newest content to more servers, until a majority has it. No later
+read can then return older content. This is the write-back of Attiya, Bar-Noy and Dolev.
+
+A server refuses the copy if a later writer has taken over the cell, because that writer may have
+started from different content.
+
+The functions here do no I/O. They are generators that yield requests, as the module `rounds` describes.
 """
 
 from __future__ import annotations
@@ -34,12 +40,11 @@ failed."""
 
 
 def read(size: int, keys: bytes, wanted: Sequence[str] | None, with_value: bool = True) -> Operation[CellSnapshot]:
-    """Read a cell, which is a stored value plus a dictionary of entries, from a majority of the ``size``
-    Redis servers that keep it.
+    """Read a replicated value and its dictionary of entries from a majority of the Redis servers.
 
-    ``keys`` holds the cell's Redis keys, already encoded. With ``with_value=False``, only the entries are read.
+    ``size`` is the number of servers. ``keys`` holds the encoded Redis keys under which the data is stored. ``wanted``
+    names the entries to read, or is None for all of them. If ``with_value`` is false, only the entries are read.
     """
-    # `wanted` has the keys of the entries to read; None means all.
     args = [b"all"] if wanted is None else [b"keys", *(key.encode() for key in wanted)]
     body = cells.call_of(scripts.READ, keys, [b"1" if with_value else b"0", *args])
 
@@ -72,7 +77,10 @@ def read(size: int, keys: bytes, wanted: Sequence[str] | None, with_value: bool 
         has = [node for node, reply in known.items() if _age_key(reply) == _age_key(newest)]
         if newest[5] or (yield from _write_back(size, keys, has, cells.stamp_of(newest[1:5]))):
             return _snapshot(newest, fenced)
-    raise Unavailable("the cell could not be read, because it is being opened by another client for writing; try again")
+    raise Unavailable(
+        "the stored value could not be read, because the Redis servers disagree on it while another client is "
+        "taking over as its writer; try again"
+    )
 
 
 def _known(replies: Replies) -> dict[int, Sequence[Any]]:
@@ -87,9 +95,9 @@ def _age_key(reply: Sequence[Any]) -> tuple[int, int, int, int, bytes]:
 
 
 def _snapshot(reply: Sequence[Any], fenced: Sequence[Any]) -> CellSnapshot:
-    """Build a `CellSnapshot` (a stored value with its version and entries) from a Redis server's ``reply`` to a read.
+    """Convert one Redis server's ``reply`` to a read into a `CellSnapshot`, which holds the data that was read.
 
-    The fencing token is taken from ``fenced``, the reply of the server that reported the highest one.
+    The fencing token comes from a second reply, ``fenced``. Pass the reply that has the highest token.
     """
     if reply[5] or reply[3] == b"0":
         return CellSnapshot()
@@ -99,11 +107,11 @@ def _snapshot(reply: Sequence[Any], fenced: Sequence[Any]) -> CellSnapshot:
 
 
 def _write_back(size: int, keys: bytes, has: Sequence[int], stamp: cells.Stamp) -> Operation[bool]:
-    """Copy the newest content of a cell (a replicated value) to more nodes during a quorum read, so that a majority of
-    the ``size`` nodes has it.
+    """Copy the newest version of a replicated value to the Redis servers that lack it (read repair). Return whether a
+    majority has it afterwards.
 
-    ``has`` lists the nodes that already have this content, ``stamp`` is its version stamp, and ``keys``
-    are the cell's Redis keys. Return whether a majority of the nodes has the content afterwards.
+    ``size`` is the number of servers, and ``keys`` holds the value's encoded Redis keys. ``stamp`` identifies the
+    version. The list ``has`` names the servers that already store it.
     """
     content = yield from cells.content_of(size, keys, has, stamp)
     if content is None:

@@ -1,11 +1,24 @@
-"""Lua scripts for a cell on one node of a quorum.
+"""The Lua scripts that read and write a cell on one Redis server of a quorum.
 
-A cell is two hashes: one for its value and state, one for its entries. In the first, ``token``, ``claim`` and
-``opening`` are the fence, which may have been raised on this node only. ``at``, ``in`` and ``version`` are the stamp:
-the token and the opening under which the content was written, and its version.
+A cell is a stored value plus a dictionary of entries. Only the holder of a lock may write it. The holder must first
+open the cell, which locks out all earlier writers.
 
-A put is accepted only if the fence and the stamp are those of the opening that writes. So a node that missed a write
-accepts no further ones before it has got a copy of the newest content.
+Each cell is stored in two Redis hashes. One has the entries. The other has the value and two groups of fields.
+
+The first group, called the fence, says who may write. An interrupted opening may have updated it on this server only.
+
+    token     the writer's fencing token
+    claim     the id of the writer's lock request
+    opening   how many times the writer has opened the cell
+
+The second group, called the stamp, says where the current content came from.
+
+    at        the value of `token` when the content was written
+    in        the value of `opening` when the content was written
+    version   the version number of the content
+
+A write is accepted only if both groups match what the writer expects. A server that has missed a write therefore
+refuses further ones, until it gets a copy of the newest content.
 """
 
 from __future__ import annotations
@@ -63,16 +76,20 @@ def _script(body: str) -> Script:
     return Script(LAYOUT_LINE, NODE, _CELL, body)
 
 
-# Each script below runs on one Redis server. It reads or writes a cell, a stored value that only a lock's holder
-# may write. All scripts except READ start with four arguments that identify the writer: the lock's address, the
-# fencing token, the id of the lock request, and how many times this holder has opened the cell. The comments on the
-# scripts leave out these four.
+# The scripts below work on a cell: a stored value that only a lock's holder may write. Each runs on one Redis server.
+# Except in READ, the first four arguments always identify the writer, and are not listed again below:
+#   1. the name of the lock
+#   2. the holder's fencing token
+#   3. the id of the holder's lock request
+#   4. the number of the holder's write session, which goes up each time the holder opens the cell for writing
 
-# This script opens a cell (a stored value) for a new lock holder. It raises the cell's fencing token, so that earlier
-# holders can no longer write. It returns {outcome, token, at, in, version, op, stands, value}. `outcome` is 1 on
-# success, 0 if a later holder has already opened the cell, and 2 if the cell belongs to another lock (then `value` is
-# that lock's name). The four fields from `at` to `op` together identify the last write. `stands` is a flag that is 0 if
-# this server may have lost the cell's data.
+# This script makes a lock holder the only writer of a stored value. It records the holder's fencing token, so that
+# earlier holders can no longer write. The reply is a list:
+#   1. the outcome: 1 for success, 0 if a later holder has taken over, 2 if the value belongs to another lock
+#   2. the fencing token that may write now
+#   3-6. the last write: its fencing token, session number, version number and id
+#   7. 0 if this server may have lost the value, otherwise 1
+#   8. the value itself or, for outcome 2, the name of the other lock
 RAISE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return {2, token, at, within, version, '', 1, turnstile} end
 local accepted = same or newer()
@@ -81,9 +98,9 @@ return {accepted and 1 or 0, accepted and ARGV[2] or token, at, within, version,
   accepted and value()}
 """)
 
-# This script sets a new version number on a cell (a stored value), but only if this server's copy comes from the
-# expected write. The arguments `at`, `in`, `version` and `op` identify that write, and are followed by the new version
-# number. The script returns 1 if the cell now has the new version.
+# This script gives a stored value a new version number when a new writer takes over. It does so only if this server's
+# copy is the one that the writer expects. Four arguments identify that copy by its last write: the fencing token,
+# session number, version number and id. The new version number follows. The script returns 1 on success.
 COMMIT = _script(r"""
 if not same then return 0 end
 if at == ARGV[2] and within == ARGV[4] then return 1 end
@@ -93,19 +110,25 @@ call('HDEL', meta, 'op', 'applied')
 return 1
 """)
 
-# This script returns everything that one server stores for a cell (a value guarded by a lock). The reply is the
-# list {at, in, version, op, applied, has a value, value, turnstile, token, claim, opening, entries}. The first
-# five fields describe the last write. The fields `turnstile`, `token`, `claim` and `opening` identify the lock and
-# the holder that may write.
+# This script returns everything that this server knows about a stored value, for copying it to another server.
+# The reply is a list:
+#   1-4. the last write: its fencing token, session number, version number and id
+#   5. which dictionary updates of that write took effect
+#   6-7. whether there is a value, and the value
+#   8-11. the permitted writer: its lock's name, fencing token, lock request id and session number
+#   12. the dictionary that is stored with the value
 DUMP = _script(r"""
 local content = value()
 return {at, within, version, op or '', applied or '', content and 1 or 0, content or '',
   turnstile or '', token or '0', claim or '', opening or '0', call('HGETALL', entries)}
 """)
 
-# This script overwrites a cell (a lock-protected value) on this server with a copy from another server. It returns 1 if
-# this server has that copy afterwards. The copy is passed as these arguments: its version, its value, a flag for
-# whether it has a value, the id of its last write, which changes of that write were applied, and its key-value entries.
+# This script replaces this server's copy of a stored value with a copy from another server. It returns 1 if this
+# server has the new copy afterwards. After the arguments that identify the writer come:
+#   - the version number
+#   - the value, and a flag that says whether there is one
+#   - the id and the result of the last write, for answering a retry of that write
+#   - the keys and values of the dictionary that is stored with the value
 RESTORE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return 0 end
 if not same and not newer() then return 0 end
@@ -113,10 +136,9 @@ if at == ARGV[2] and within == ARGV[4] and tonumber(version) >= tonumber(ARGV[5]
 return copy(ARGV[2], ARGV[4], 5)
 """)
 
-# This script does read repair: it stores a copy of a cell (a value that only a lock's holder may write) that was read
-# from another server. The arguments are the copy's fence, version stamp and content. The script returns 1 if this
-# server has the copy afterwards. It refuses the copy if the cell was opened for writing again after that version was
-# written, because the new writer may have started from different content.
+# This script does read repair: it stores a copy of a replicated value that was read from another server. The arguments
+# give the copy's writer, version and content. The script returns 1 if this server has the copy afterwards. It refuses
+# the copy if a later writer has taken over, because that writer may have started from different content.
 WRITE_BACK = _script(r"""
 local function later(token, opening)
   local ahead = tonumber(token) - tonumber(ARGV[5])
@@ -132,10 +154,15 @@ if not stands or later(at, within) or (token and later(token, opening)) then ret
 return copy(ARGV[5], ARGV[6], 7)
 """)
 
-# This script writes a cell (a value that only a lock's holder may write). Its arguments are the expected version, the
-# id of this write, a flag for whether a value is given, the value, and the changes to the cell's key-value entries. It
-# returns {outcome, token, version, which changes were applied}. The outcome is 1 on success, 0 if another client now
-# has the right to write, and 3 if this server has missed an earlier write.
+# This script writes a stored value, and updates the dictionary that is stored with it. After the arguments that
+# identify the writer come:
+#   - the version that the writer expects to find, and a unique id for this write
+#   - a flag that says whether to replace the value, and the new value
+#   - the dictionary updates
+# The reply is {outcome, stored fencing token, version, which updates took effect}. There are three outcomes:
+#   1: success
+#   0: another client has taken over as the writer
+#   3: this server has missed an earlier write
 PUT = _script(r"""
 if not same then
   local missed_it = not dropped and (not turnstile or turnstile == ARGV[1]) and newer()
@@ -163,11 +190,13 @@ call('HSET', meta, 'op', ARGV[6], 'applied', applied)
 return {1, token, tostring(version), applied}
 """)
 
-# This script reads a cell (a stored value with key-value entries). Unlike the scripts that write, it needs no arguments
-# that identify the writer. Its first argument says whether to return the value. The rest are either 'all', or 'keys'
-# followed by the keys of the entries to return. The reply is {stands, at, in, version, op, dropped, token, claim,
-# value, entries}. `stands` is 0 if this server may have lost the cell. `at`, `in`, `version` and `op` identify the last
-# write. `dropped` is 1 if the cell was deleted. `token` and `claim` identify the lease whose holder may write now.
+# This script reads a stored value and the dictionary that is stored with it. If the first argument is '1', the value is
+# included. The next is 'all' for the whole dictionary, or 'keys' followed by the keys to read. The reply is a list:
+#   1. 0 if this server may have lost the value, otherwise 1
+#   2-5. the last write: its fencing token, session number, version number and id
+#   6. 1 if the value was deleted
+#   7-8. the permitted writer: its fencing token and lock request id
+#   9-10. the value and the dictionary
 READ = Script(
     LAYOUT_LINE,
     NODE,

@@ -1,8 +1,12 @@
-"""Opening, writing and dropping a cell that a majority of the nodes keeps. No I/O, see `rounds`.
+"""Writing and deleting a value that is replicated on several independent Redis servers. Such a value is called a cell.
 
-Opening a cell raises its fence on a majority, and then copies the newest content to a majority. A put is successful
-once a majority has stored it. Any two majorities share a node, so a later opening always finds it. Nodes that missed a
-write get a copy of the whole cell.
+A lock holder must open a cell before writing it. Opening has two steps. First the holder stores its fencing token on a
+majority of the servers, which locks out earlier writers. Then it makes sure that a majority has the newest content.
+
+A write succeeds once a majority has stored it. Any two majorities share a server, so the next client to open the cell
+always sees that write. Servers that missed a write get a copy of the whole cell.
+
+The functions here do no I/O. They are generators that yield requests, as the module `rounds` describes.
 """
 
 from __future__ import annotations
@@ -57,9 +61,9 @@ class CellPut(NamedTuple):
 
 
 def call_of(script: Script, keys: bytes, args: Sequence[bytes]) -> ScriptCall:
-    """Build the Redis command that runs ``script``, a Lua script that reads or writes a cell (a stored value).
+    """Build the Redis command that runs the Lua ``script`` on a replicated value, with the arguments ``args``.
 
-    ``keys`` contains the script's four keys, already encoded in the Redis protocol.
+    ``keys`` holds four Redis keys, already encoded. Two store the server's own state, and two store the value's data.
     """
     return ScriptCall(script, 5 + len(args), bulk("4") + keys + b"".join(map(bulk, args)))
 
@@ -91,18 +95,19 @@ def _nodes_with(replies: Replies, outcome: int) -> list[int]:
     return [node for node, reply in enumerate(replies) if parts(reply)[:1] == [outcome]]
 
 
-# The following code opens a cell (a stored value), which gives one client the sole right to write to it.
+# The following code lets a lock holder become the only client that may write a stored value. This
+# is called opening the value.
 
 
 class OpeningChoice:
-    """The copy of a replicated value that a client has chosen as its starting point for writing.
+    """A record of which copy of a replicated value a new writer has chosen to continue from.
 
-    When a client opens the value for writing, it compares the servers' copies and chooses the newest. ``newest`` is the
-    version stamp of that copy, and ``content`` is its content.
+    The servers may have different copies, so a new writer compares them and picks the newest. ``newest`` identifies the
+    version of that copy, and ``content`` is its data.
     """
 
-    # The choice is remembered so that a retry uses the same copy as the first attempt, which may already have written
-    # that copy to some servers.
+    # A retry must continue from the same version of the value as the first attempt. That attempt may already have
+    # copied the version to some servers.
 
     __slots__ = ("content", "newest")
 
@@ -112,14 +117,17 @@ class OpeningChoice:
 
 
 def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Operation[CellReply]:
-    """Make the caller the only permitted writer of a cell, a value that is replicated on ``size`` Redis servers. A
-    majority of them must agree. Return a reply that contains the current value.
+    """Make the caller the only client that may write a replicated value. Return a reply that
+    contains the current value.
 
-    ``keys`` are the cell's encoded Redis keys, and ``fence`` carries the fencing token of the caller's lease.
-    ``choice`` remembers which version of the value was found to be the newest, so that a retry uses the same one.
+    ``size`` is the number of Redis servers, of which a majority must agree. ``keys`` holds the value's encoded Redis
+    keys. ``fence`` identifies the caller by its lock and fencing token.
+
+    If the servers have different versions, the newest is chosen and recorded in ``choice``. Pass the same
+    ``choice`` object when retrying.
     """
-    # Opening stores `fence` with the cell on a majority of the servers. These servers then refuse writes from any
-    # client that opened the cell earlier.
+    # The first step is to store the caller's fencing token on a majority of the servers. From then on, those servers
+    # reject writes from earlier lock holders.
 
     def raised(replies: Replies) -> list[int]:
         return [node for node in _nodes_with(replies, 1) if replies[node][6] == 1]
@@ -147,8 +155,8 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Op
     if begun := newest[:2] == (fence.token, fence.opening):
         version = newest[2]
     else:
-        # `newest` identifies the latest version of the value on the servers that replied. If this is a retry, stick to
-        # the version that the first attempt chose, because it may already have been copied to some servers.
+        # The new writer continues from the newest version of the value. On a retry, keep the version that the first
+        # attempt picked, because it may already have been copied to some servers.
         newest = choice.newest = choice.newest or newest
         version = newest[2] + 1
     has = [node for node, stamp in stamps.items() if stamp == newest]
@@ -158,8 +166,8 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Op
             choice.content = yield from content_of(size, keys, has, newest)
             if choice.content is None:
                 raise Unavailable(
-                    "cannot open the cell (a stored value) for writing: the Redis servers that have its "
-                    "newest content no longer answer; try again"
+                    "cannot start writing to the stored value: the Redis servers that have its newest "
+                    "content no longer answer; try again"
                 )
         yield from _commit(size, keys, fence, newest, version, lacks, choice.content)
     value: bytes | None = replies[has[0]][7] if has else choice.content and choice.content.value
@@ -167,8 +175,11 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Op
 
 
 def stamp_of(parts: Sequence[bytes]) -> Stamp:
-    """Decode the version of a cell (a stored value) from a script's reply."""
-    # The result is a tuple that sorts by age: a newer version compares greater than an older one.
+    """Decode the four fields of a Redis reply that identify one version of a replicated value.
+
+    ``parts`` holds the writer's fencing token, the number of its write session, the version number, and the id of the
+    write. The resulting tuples are comparable: a newer version is greater.
+    """
     at, within, version, op = parts
     return int(at), int(within), int(version), op
 
@@ -176,13 +187,15 @@ def stamp_of(parts: Sequence[bytes]) -> Stamp:
 def _commit(
     size: int, keys: bytes, fence: Fence, newest: Stamp, version: int, lacks: Sequence[int], content: CellContent | None
 ) -> Operation[None]:
-    """Complete a new lock holder's takeover of a cell, a value that is replicated on ``size`` Redis servers.
+    """Finish making a lock holder the writer of a replicated value: get a majority of the Redis servers to store
+    the same, newest data for it.
 
-    Make sure that a majority of the servers store the cell's latest content together with ``fence``, the new holder's
-    write permission. ``newest`` identifies that content.
+    ``size`` is the number of servers, and ``keys`` holds the value's encoded Redis keys. ``fence``
+    identifies the lock holder.
+
+    ``newest`` identifies the newest data. Servers that have this data only change its version number to ``version``.
+    The servers listed in ``lacks`` do not have it, and are sent the full copy ``content``.
     """
-    # `lacks` lists the servers whose copy of the cell is outdated. Each of them is sent `content`, the complete current
-    # data of the cell, to replace its copy.
     at, within, before, op = newest
     commit = call_of(scripts.COMMIT, keys, [*fence_of(fence), b"%d" % at, b"%d" % within, b"%d" % before, op,
                                           b"%d" % version])  # fmt: skip
@@ -195,9 +208,8 @@ def _commit(
     if count_acks(replies) < majority(size):
         if count_answers(replies) >= majority(size):
             raise OutcomeUnknown(
-                "another client has opened the cell (a lock-protected value) for writing at the same time as "
-                "this one, so a majority of the Redis servers did not confirm that this client may write to "
-                "it"
+                "this client could not become the writer of the stored value, because another client tried "
+                "at the same time; check that this client still holds the lock before trying again"
             )
         raise _partly(replies, count_acks(replies)) or majority_error("open", replies)
 
@@ -234,8 +246,10 @@ class CellContent(NamedTuple):
 
 
 def content_of(size: int, keys: bytes, has: Sequence[int], stamp: Stamp) -> Operation[CellContent | None]:
-    """Fetch the version ``stamp`` of a cell (a stored value) from the Redis servers listed in ``has``. Return its
-    content, or None if none of them still has that version.
+    """Fetch one specific version of a replicated value. Return its content, or None if no server supplies it.
+
+    ``stamp`` identifies the version, and the list ``has`` names the Redis servers to ask. ``size`` is the total number
+    of servers. ``keys`` holds the value's encoded Redis keys.
     """
 
     def copies(replies: Replies) -> list[CellContent]:
@@ -303,12 +317,14 @@ def _partly(replies: Replies, done: int) -> OutcomeUnknown | None:
 def _catch_up(
     size: int, keys: bytes, put: CellPut, version: int, done: Sequence[int], behind: Sequence[int]
 ) -> Operation[list[int]]:
-    """Bring lagging Redis servers up to date with a cell (a replicated value).
+    """Send a full copy of a replicated value to the Redis servers that missed an earlier write. Return the
+    servers that confirmed it.
 
-    The servers in ``behind`` have missed an earlier write. They get a full copy of the cell from the servers in
-    ``done``, which have applied the latest write, ``put``.
+    ``put`` is the latest write, and ``version`` is the version number that it produced. The servers in ``done`` have
+    applied it, and supply the copy. The servers in ``behind`` receive the copy.
+
+    ``size`` is the total number of servers. ``keys`` holds the value's encoded Redis keys.
     """
-    # The result lists those servers of `behind` that have confirmed that they stored the copy.
     fence = put.fence
     content = yield from content_of(size, keys, done, (fence.token, fence.opening, version, put.op_id.encode()))
     if content is None:
@@ -324,8 +340,9 @@ def _refused_or_complete(replies: Replies) -> bool:
 
 
 def drop(size: int, keys: bytes) -> Operation[bool]:
-    """Delete the cell (a lock-protected value) with the Redis ``keys`` on all of the ``size`` servers that can be
-    reached. Return whether it existed.
+    """Delete a replicated value from every Redis server that can be reached. Return whether it existed.
+
+    ``size`` is the number of servers. ``keys`` holds the value's encoded Redis keys.
     """
     body = call_of(scripts.DROP, keys, NO_FENCE)
     replies = yield QuorumRound(everywhere(size, body), _refused_or_complete)

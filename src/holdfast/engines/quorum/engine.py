@@ -1,11 +1,13 @@
-"""A quorum of independent Redis servers: a lock without a single point of failure, and with a fencing token.
+"""The backend for locks on several independent Redis servers, with fencing tokens and no single point of failure.
 
-This is Redlock with three additions. A majority grants the lock and agrees on a number that rises with every holder. A
-node that has lost its data does not count until every lease that it may have forgotten is over. And cells check the
-token on a majority.
+The algorithm is Redlock, with three additions:
 
-There are only exclusive locks, no semaphores or groups. They are not fair: waiting claims are woken in about the order
-of their arrival, but another client may be quicker.
+* The majority that grants a lock also agrees on a fencing token, which increases with every holder.
+* A server that has lost its data gets no vote until every lease that it may have forgotten has expired.
+* A holder can write values that the lock protects. A majority of the servers checks its token on each write.
+
+This backend has only exclusive locks. It supports neither semaphores nor group membership. The locks are not fair:
+waiters are woken roughly in order of arrival, but another client may get there first.
 """
 
 from __future__ import annotations
@@ -60,14 +62,13 @@ _TOMBSTONE_MS = bulk(b"%d" % (TOMBSTONE_S * 1000))
 class QuorumOperation(Generic[T]):
     """An operation on several Redis servers, of which a majority must agree."""
 
-    # Calling `start` begins the operation: it returns a generator that yields the requests to send. `claim_id`
-    # identifies the attempt to acquire a lock to which the operation belongs. Operations with the same id run one at a
-    # time, because one could undo the work of another.
-
     __slots__ = ("claim_id", "start")
 
     def __init__(self, start: Callable[[QuorumNodes], Operation[T]], claim_id: str = "") -> None:
+        # Calling `start` begins the operation. It returns a generator that yields the requests to send.
         self.start = start
+        # The id of the lock request that this operation works on, if any. Operations with the same id run one at a
+        # time, because one could undo the work of another.
         self.claim_id = claim_id
 
 
@@ -189,7 +190,7 @@ class QuorumEngine:
     def drop(self, cell: str) -> Request[bool]:
         return _request("drop", lambda nodes: cells.drop(nodes.size, self._cell(cell)))
 
-    # The following helper methods build the Redis keys for locks and stored values.
+    # The following helpers build the parts of a request, such as its Redis keys.
 
     def _attempt(self, turnstile: Turnstile, claim: Claim, number: int, waits: bool) -> _ClaimAttempt:
         return _ClaimAttempt(self._keys(turnstile, claim.id), claim, self._shard(turnstile), number, waits)

@@ -1,4 +1,8 @@
-"""Settings and figures of a quorum's nodes for `holdfast doctor`: those of each Redis, and whether the node counts."""
+"""Collecting the settings and statistics of a Redis quorum's servers, for the command `holdfast doctor`.
+
+Each server gets the same checks as a standalone Redis. The report also says whether the server may vote, which it may
+not for a while after losing its data.
+"""
 
 from __future__ import annotations
 

@@ -87,8 +87,8 @@ class QuorumLink:
             return request.parse(self._run(start, until, waits))
         if not self._claims.enter(claim_id, max(0.0, until - monotonic())):
             raise OutcomeUnknown(
-                "this request was not sent, because an earlier request for the same attempt to acquire the lock "
-                "is still running"
+                "an earlier request for this lock is still running and may yet take effect; the new request "
+                "timed out waiting for it, and was not sent"
             )
         try:
             return request.parse(self._run(start, until, waits))
@@ -160,7 +160,8 @@ class QuorumLink:
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         raise Unsupported(
-            "the quorum engine has no groups (lists of live processes), so changes of membership cannot be watched"
+            "the quorum engine has no groups, so it cannot watch processes join or leave: use another "
+            "backend, such as a single Redis server, for group membership"
         )
 
     def unwatch(self, turnstile: Turnstile) -> None:

@@ -1,4 +1,8 @@
-"""Listing the locks of a quorum: what a majority of its nodes agrees on. No I/O, see `rounds`."""
+"""Listing the locks that are kept on several independent Redis servers, with their holders and waiters.
+
+Only what a majority of the servers reports is listed. The functions here do no I/O. They are generators that yield
+requests, as the module `rounds` describes.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +48,10 @@ def _is_complete(replies: Replies) -> bool:
 
 
 def look(size: int, turnstile: Turnstile, body: Any) -> Operation[Snapshot]:
-    """Return the clients that hold a lock or wait for it, according to a majority of the Redis servers."""
+    """Return the holder and the waiters of the lock ``turnstile``, according to a majority of the Redis servers.
+
+    ``size`` is the number of servers. ``body`` is the query to send to each of them.
+    """
 
     def enough(replies: Replies) -> bool:
         if count_answers(replies) < majority(size):
@@ -70,7 +77,10 @@ def look(size: int, turnstile: Turnstile, body: Any) -> Operation[Snapshot]:
 
 
 def _view(rows: Sequence[Sequence[Any]]) -> ClaimView:
-    """Combine what several Redis servers report about one client that holds a lock or waits for it."""
+    """Merge several Redis servers' reports about the same lock holder or waiter into one `ClaimView`.
+
+    ``rows`` has one report per server.
+    """
     number = Counter(int(row[1]) for row in rows).most_common(1)[0][0]
     age_s, left_s = (max(float(row[at]) for row in rows) / 1000 for at in (5, 6))
     id, _, admitted, owner, payload = rows[0][:5]
@@ -80,7 +90,12 @@ def _view(rows: Sequence[Sequence[Any]]) -> ClaimView:
 def list_all(
     size: int, space: str, prefix: str, keys_of: Callable[[Turnstile], bytes]
 ) -> Operation[Sequence[Turnstile]]:
-    """Return all locks in use whose address starts with ``prefix``, sorted by address."""
+    """Return the locks in use whose full name, such as "lock:invoice", starts with ``prefix``.
+    They are sorted by that name.
+
+    ``size`` is the number of Redis servers. ``space`` is the prefix of all Redis keys in this namespace. ``keys_of``
+    returns the encoded Redis keys of a lock.
+    """
     names = yield from _names(size, space, prefix)
     found = yield from _status(size, names, keys_of)
     return [one.turnstile for one in found]
@@ -129,7 +144,11 @@ def _names(size: int, space: str, prefix: str) -> Operation[list[str]]:
 
 
 def _status(size: int, names: Sequence[str], keys_of: Callable[[Turnstile], bytes]) -> Operation[list[Listed]]:
-    """Return which of these locks are in use, according to a majority of the Redis servers."""
+    """Return the locks in ``names`` that are in use, each with its number of holders and waiters.
+
+    ``size`` is the number of Redis servers, of which a majority must agree. ``keys_of`` returns the
+    encoded Redis keys of a lock.
+    """
     found: list[Listed] = []
     for name in names:
         kind, _, rest = name.partition(":")

@@ -34,7 +34,9 @@ FIRST_GRACE_S = 2.0
 READMIT_EVERY_S = 0.3
 """How often a client at most tries to readmit nodes that have lost their data."""
 
-NOT_ASKED = Unavailable("no request was sent to this node")
+NOT_ASKED = Unavailable(
+    "no request was sent to this Redis server, because this step of the operation involves only other servers"
+)
 
 _TWO = bulk("2")
 NODE_KEYS = bulk(f"{CHANNELS}quorum:node") + bulk(f"{CHANNELS}quorum:numbers")
@@ -57,7 +59,10 @@ def targets_at(url: str, *, asynchronous: bool) -> list[RedisTarget]:
     first, at, _ = hosts[0].rpartition("@")
     urls = [f"{SCHEMES[scheme]}://{host if '@' in host else first + at + host}{tail}" for host in hosts]
     if len(urls) < 3:
-        raise Misuse(f"a quorum has at least 3 nodes, {scheme}://host1,host2,host3; this URL names {len(urls)}")
+        raise Misuse(
+            f"a quorum needs at least 3 nodes, but this URL names {len(urls)}: list them as in "
+            f"{scheme}://host1,host2,host3"
+        )
     if not all(host.rpartition("@")[2].strip("[]: ") for host in hosts):
         raise Misuse(f"the URL {scheme}://… has an empty host name among its {len(hosts)} hosts")
     targets = [target_at(one, asynchronous) for one in urls]
@@ -71,8 +76,9 @@ def targets_at(url: str, *, asynchronous: bool) -> list[RedisTarget]:
 
 
 def warn_if_even(count: int) -> None:
-    """Warn if the quorum has an even number of Redis servers, since it then tolerates no more failures
-    than with one server fewer.
+    """Warn if ``count``, the number of Redis servers in a quorum, is even.
+
+    The extra server adds no fault tolerance. For example, 4 servers tolerate one failure, and so do 3.
     """
     if count % 2 == 0:
         warnings.warn(
@@ -186,11 +192,11 @@ class QuorumNodes(NodeGroup[int]):
         self.all[node].failed(error)
 
     def connect_until(self, connected: int, connecting: Collection[int], started: float, until: float) -> float:
-        """Return the time until which a request should wait for pending connections to the quorum's servers before
-        it goes ahead without them.
+        """Return the time at which a request should stop waiting for more Redis servers to connect.
+
+        ``connected`` is the number of servers that are already connected. ``connecting`` lists those that are still
+        being connected to. ``started`` is the time at which the request began, and ``until`` is its deadline.
         """
-        # `connected` is the number of servers that are already connected, and `connecting` lists the servers whose
-        # connections are still being opened. The request began at the time `started`, and its deadline is `until`.
         if connected < self.majority:
             return until
         if self.has_served and all(self.all[node].is_down for node in connecting):
@@ -214,11 +220,13 @@ class QuorumNodes(NodeGroup[int]):
     def with_readmission(
         self, start: Callable[[QuorumNodes], Operation[T]], is_late: Callable[[], bool]
     ) -> Operation[T]:
-        """Run the operation that ``start`` creates on a quorum of Redis servers, and return its result.
+        """Run an operation on the Redis quorum, and return its result. The function ``start`` creates the operation.
 
-        A server that has lost its data is excluded from the quorum for a while. Before the operation, readmit any such
-        server that is ready to return. If the operation fails and a server is ready to return by then, readmit it and
-        retry once, unless ``is_late()`` says that time has run out.
+        A server that has lost its data is excluded from the quorum for a while. Servers whose exclusion is over are
+        readmitted before the operation runs.
+
+        If the operation fails while a server awaits readmission, try to readmit it, and run the operation once more.
+        Skip this retry if ``is_late()`` reports that time has run out.
         """
         if self._may_readmit():
             yield from self.readmit()

@@ -1,33 +1,37 @@
-"""How a majority of independent nodes decides who holds a lock, and under which token. No I/O, see `rounds`.
+"""The algorithm by which a majority of independent Redis servers grants a lock and agrees on its fencing token.
 
-`scripts` is what each node does. Each node has a counter for each name. When it grants a lock, it adds one to the
-counter, and returns the result. If a majority returns the same number, and no node a higher one, this is the token.
-Otherwise the client writes the highest number back, and it becomes the token once a majority has confirmed it. A node
-confirms it only while this attempt still has the lock there.
+This module is the client's side. It does no I/O: its generators yield requests, as the module `rounds` describes. The
+servers run the Lua scripts in the module `scripts`.
 
-Why each holder gets a higher token than the one before it:
+Each server keeps a counter for the lock. When it grants the lock, it increments the counter and returns the result. If
+a majority returns the same number, and no server returns a higher one, that number is the token. Otherwise the client
+writes the highest number back to the servers. That number becomes the token once a majority confirms it. A server
+confirms only while this attempt still holds the lock on that server.
 
-1. Let a client hold the lock with the token t. Then there was a majority M of nodes on which this client had the lock
-   while the counter was at least t.
-2. No node lowers its counter.
-3. Let another client hold the lock later, with the token u. A majority N granted the lock to this client, each node
-   when nobody else had it there.
-4. M and N have a node n in common. A node has one holder at a time, so one of the two clients had the lock first on n.
-5. If this was the first client, the counter of n was at least t when n granted the lock to the second one. So n
-   returned at least t + 1, and u is the highest number that was returned.
-6. It cannot have been the second client. Its lease on n would have ended before the first client got the lock there. A
-   node counts a lease from the arrival of the request, and the client from before it sent the request, less the drift
-   of the clocks. So the second client would have stopped holding the lock before the first one held it.
+Each holder gets a higher token than the previous one. The proof:
 
-A renewal counts only nodes that still have the same number, and regains a node only if it has granted no later number.
-Any holder in between has a majority of nodes with later numbers, and two majorities have a node in common.
+1. Suppose client A holds the lock with token t. Then A had the lock on a majority M of the servers while
+their counters were at least t.
+2. No server ever lowers its counter.
+3. Suppose client B holds the lock later, with token u. Then a majority N granted B the lock, each server at a moment
+when it had no other holder.
+4. M and N share a server n. A server has one holder at a time, so either A or B had the lock on n first.
+5. If A was first, the counter of n was at least t when n granted the lock to B. So n returned at least t + 1. And u is
+the highest number returned, so u > t.
+6. B cannot have been first. If it were, its lease on n would have ended before A got the lock there. A client always
+considers its lease over before the server does: it counts from before sending the request, and subtracts the clock
+drift. So B would have stopped holding the lock before A held it, which contradicts step 3.
 
-A node that has lost its data breaks the second rule. So it does not answer until the longest lease that anybody has
-requested is over, counted from when the loss was noticed. By then nobody relies on what it has forgotten. Then its
-counters start above the highest number of a majority of the other nodes, which has a node in common with M. A majority
-is told the longest lease before such a lease is requested for the first time.
+A renewal counts only the servers that still have the holder's token. It restores the lock on another server only if
+that server has issued no higher token. If another client held the lock in between, a majority has issued higher tokens.
+Any two majorities overlap, so the renewal then fails.
 
-``tests/unit/test_quorum_model.py`` tries all orders of events on this code, and shows that each rule is needed.
+A server that loses its data would violate step 2. It therefore gets no vote for a while after the loss is noticed. The
+wait is as long as the longest lease that anyone has requested, so nobody still relies on what the server forgot. Its
+counters then restart above the highest number on a majority of the other servers. That majority shares a server with M.
+To make the longest lease known, a client tells a majority before it first requests a lease that long.
+
+``tests/unit/test_quorum_model.py`` runs this code under all orders of events, and shows that each rule is needed.
 """
 
 from __future__ import annotations
@@ -79,7 +83,8 @@ class ClaimRequests(Protocol):
         - ``H token wanted``: this client already held the lock.
         - ``W left_ms place``: the lock is taken. Its lease expires in ``left_ms`` milliseconds unless it is renewed.
           ``place`` is the number of clients that wait ahead of this one.
-        - ``B``: the request arrived too late, because this client has already released the lock.
+        - ``B``: the request is refused as stale. It was delayed on its way, and the client has since given
+          up or released the lock.
         """
         ...
 
@@ -95,7 +100,7 @@ class ClaimRequests(Protocol):
         """Return the request that makes one Redis server store ``number`` as the fencing token of this
         attempt to acquire the lock.
         """
-        # The server replies 1 if it has stored the token, and 0 otherwise.
+        # The server replies 1 if it has stored `number`, and 0 if this attempt no longer holds the lock there.
         ...
 
 
@@ -114,8 +119,8 @@ def agreed(numbers: Iterable[int], size: int) -> int | None:
     """
     numbers = list(numbers)
     highest = max(numbers, default=0)
-    # Any two majorities overlap. So if a majority knows this token, the next holder of the lock will
-    # see it and get a higher one.
+    # The highest number is a safe fencing token only if a majority of the servers has stored it. Any two majorities
+    # overlap, so the lock's next holder will then get a higher one.
     return highest if numbers.count(highest) >= majority(size) else None
 
 
@@ -146,7 +151,8 @@ def take(size: int, requests: ClaimRequests, waits: bool, random: Callable[[], f
             wanted = any(replies[node][-2:] == b" 1" for node in numbers)
             return ClaimStatus(State.ADMITTED, token, wanted)
         replies = [None if node in numbers else reply for node, reply in enumerate(replies)]
-    # Nodes that have not replied may still grant the lock, so release it there, too.
+    # The attempt to acquire the lock has failed. Undo it on the servers that granted the lock, and on those that have
+    # not replied and may still grant it.
     doubtful = [node for node, reply in enumerate(replies) if reply is None or node in numbers]
     doubtful += [node for node, reply in enumerate(replies) if isinstance(reply, OutcomeUnknown)]
     if doubtful:
@@ -213,26 +219,29 @@ def leave(size: int, body: Any) -> Operation[bool]:
 
 
 class RestoredClaim(Protocol):
-    """An interface for restoring a client's lock on a Redis server that has lost it. Implementations build the request
-    that grants the existing lease again.
+    """A lock that this client holds, and that can be restored if one of the Redis servers loses it.
+
+    Implementations build the request that restores the lock.
     """
 
     def regrant(self, token: int, strict: bool) -> Any:
-        """Build the request that grants this client's lock again on a Redis server that has lost it. The lock keeps its
-        existing fencing token, ``token``.
+        """Build the request that restores this client's lock on a Redis server that has lost it.
+
+        The lock keeps its fencing token, ``token``. A server refuses if it has issued a higher token since then. A
+        server that has lost its data may be unable to tell. If ``strict`` is true, it refuses in that case too.
         """
-        # A server refuses this request if it has issued a higher fencing token in the meantime. A server that has lost
-        # its data cannot know whether it has, so it refuses too if `strict` is true.
         ...
 
 
 def renew(size: int, body: Any, claims: Sequence[tuple[str, RestoredClaim, int]]) -> Operation[dict[str, ClaimStatus]]:
-    """Renew several leases on a majority of the ``size`` Redis servers, and return the
-    status of each lease by its id.
+    """Renew several leases on a majority of the Redis servers, and return the status of each lease by its id.
+
+    A lease is missing from the result if the replies do not show whether it is still held.
+
+    ``size`` is the number of servers, and ``body`` is the renewal request to send to each. ``claims`` has a tuple
+    ``(id, claim, token)`` for each lease. ``claim`` can restore the lease on a server that has lost it. ``token`` is
+    the fencing token, or 0 if unknown.
     """
-    # `body` is the renewal request to send to each server. `claims` has one tuple for each lease: its id, the requests
-    # that recreate it on a server that has lost it, and its fencing token (0 if unknown). A lease is left out of the
-    # result if the replies do not settle its status.
 
     def enough(replies: Replies) -> bool:
         if count_answers(replies) + count_missing(replies) < majority(size):
@@ -275,7 +284,10 @@ def _is_settled(votes: Replies) -> bool:
 
 
 def _common(numbers: Mapping[int, int], size: int) -> int:
-    """Return the fencing token that a majority of the servers has stored for a lock, or 0 without such a majority."""
+    """Return the fencing token that a majority of the servers agrees on, or 0 if there is none.
+
+    ``numbers`` maps servers to the token that each has stored for the lock. ``size`` is the total number of servers.
+    """
     # Do not trust a token that only a minority of the servers has. It may come from a delayed lock request that reached
     # those servers late, after other clients had already held the lock.
     counts = Counter(numbers.values())
@@ -293,8 +305,9 @@ def _renewed(votes: Replies, claim: RestoredClaim, token: int) -> Operation[Clai
     if common := _common(numbers, size):
         behind = [node for node, number in numbers.items() if number < common]
         if free or behind:
-            # A majority of the servers has granted the lock to this client, so no other client can hold it. It is
-            # therefore safe to restore the lease on the servers where it is missing or has an older token.
+            # This client still holds the lock on a majority of the servers, so nobody else can hold it. It
+            # is therefore safe to repair the other servers: those that have lost the lock, or store it with
+            # an outdated fencing token.
             yield QuorumRound(dict.fromkeys(free + behind, claim.regrant(common, strict=False)), at_once)
         return ClaimStatus(State.ADMITTED, common, wanted)
     unknown = size - count_answers(votes)

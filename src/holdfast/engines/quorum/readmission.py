@@ -1,4 +1,7 @@
-"""Readmission of nodes that have lost their data to a quorum. No I/O, see `rounds`."""
+"""Letting a Redis server rejoin a quorum after it has lost its data.
+
+The functions here do no I/O. They are generators that yield requests, as the module `rounds` describes.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +17,13 @@ READMIT_S = 0.15
 class NodeState(NamedTuple):
     """The state that one Redis server of a quorum reports about itself, such as whether it has lost its data."""
 
-    # `counts` says whether the server's replies count towards a majority. `highest` is the highest fencing token that
-    # it has issued, and `longest_ms` the length of the longest lease. `since` is the time, by the server's own clock,
-    # at which it noticed that it had lost its data.
-
+    # Whether the server's replies count towards a majority.
     counts: bool
+    # The highest fencing token that the server knows of.
     highest: int
+    # The longest lease TTL that any client has ever announced to the server.
     longest_ms: float
+    # When the server noticed that it had lost its data, by its own clock. Meaningful only if `counts` is False.
     since: bytes
     noticed_ms_ago: float
 
@@ -43,11 +46,12 @@ class ReadmissionRequests(Protocol):
 
 
 def readmit(size: int, requests: ReadmissionRequests, known_ms: float) -> Operation[None]:
-    """Readmit Redis servers that have lost their data to a quorum of ``size`` servers, so that their replies
-    count towards a majority again.
+    """Let Redis servers that have lost their data vote in the quorum again.
 
-    A server is readmitted only after every lease that it may have forgotten has expired. ``known_ms`` is the longest
-    lease TTL that this client knows of.
+    A server is readmitted only after every lease that it may have forgotten has expired.
+
+    ``size`` is the number of servers. ``requests`` builds the requests that query and readmit a server. ``known_ms`` is
+    the longest lease TTL that this client knows of, in milliseconds.
     """
 
     def enough(replies: Replies) -> bool:
@@ -61,15 +65,14 @@ def readmit(size: int, requests: ReadmissionRequests, known_ms: float) -> Operat
     if not forgot or len(states) < majority(size):
         return
     if len(sure) < majority(size) and size - len(forgot) >= majority(size):
-        # Fewer than a majority of the nodes have confirmed that their data is intact, but those that have
-        # not answered could still make up that majority. Until that is known, do not let nodes that lost
-        # their data rejoin the quorum.
+        # Too few servers have reported intact data to form a majority. There may be enough once the silent servers
+        # answer, so readmit no server yet.
         return
     known = sure if len(sure) >= majority(size) else list(states.values())
     highest = max(state.highest for state in known)  # new fencing tokens will be higher than this one
     longest_ms = max(known_ms, *(state.longest_ms for state in known))
-    # `whole` is True if it is certain that no stored value was lost. That is the case if no fencing token was ever
-    # issued, because a value cannot be written without one.
+    # Writing a value requires a fencing token. If no token was ever issued, nothing was ever written, so the server
+    # cannot be missing any values.
     whole = highest == 0
     ready = {
         node: requests.admit(state.since, highest, longest_ms, whole)

@@ -1,12 +1,17 @@
-"""Rounds of requests to the nodes of a quorum, and their replies. No I/O.
+"""The building blocks for operations on a quorum of Redis servers. This module does no I/O.
 
-An operation on a quorum is a generator. It yields rounds, is sent the replies, and returns the outcome. The blocking
-link, the asyncio link, the simulator and the model checker run the same generators.
+A round is one step of an operation: it sends requests to several servers at once, and collects their replies. An
+operation is a generator. It yields a round, receives the replies, and eventually returns its result. The synchronous
+client, the asyncio client, the simulator and the model checker all run the same generators.
 
-The replies of a round are a list with one item for each node: the node's reply; an exception, if the node could not be
-reached or refused; or None, if it has not replied before the round ended. A node that has lost its data replies ``Q``:
-it *sits out*, which means that it grants nothing and does not count, until every lease that it may have forgotten is
-over.
+The replies are a list with one item per server. Each item is one of these:
+
+* The server's reply.
+* An exception, if the server could not be reached or refused the request.
+* None, if the server had not replied when the round ended.
+
+A server that has lost its data replies ``Q``, and is said to *sit out*. It grants nothing and has no vote until every
+lease that it may have forgotten has expired.
 """
 
 from __future__ import annotations
@@ -114,7 +119,10 @@ def count_acks(replies: Replies) -> int:
 
 
 def acks_are_decided(replies: Replies) -> bool:
-    """Return whether a request's outcome is decided: a majority of the servers has confirmed it, or no longer can."""
+    """Return whether the outcome of a request to several servers is certain.
+
+    It is certain once a majority has confirmed the request, or once so many have failed that a majority is impossible.
+    """
     needed, acks = majority(len(replies)), count_acks(replies)
     return acks >= needed or acks + count_missing(replies) < needed
 

@@ -1,18 +1,33 @@
-"""Lua scripts for locks on one node of a quorum. `protocol` combines the replies of the nodes.
+"""The Lua scripts that implement locks on one Redis server of a quorum. The module `protocol`
+combines the servers' replies.
 
-Two keys are about the node itself. ``holdfast:quorum:node`` is a hash: ``v`` is the layout, ``run`` the id of the
-server process that counts, ``floor`` a number that every new token exceeds, ``longest`` the longest lease in ms,
-``whole`` whether the node has all cells, ``since`` when it was noticed that the node had lost its data. The hash
-``holdfast:quorum:numbers`` has the counters for tokens. Several locks share a counter, so their number is limited, and
-they never expire. A new counter starts from the server's clock.
+The hash ``holdfast:quorum:node`` describes the server itself. It has these fields:
 
-A turnstile has three keys: ``h`` is the admitted claim, which expires with its lease; ``w`` is a sorted set of the
-waiting claims by arrival; ``c`` is a hash with their data. Each tombstone ``x`` is a key of its own.
+    v         the version of the storage format
+    run       the run id of the Redis process that is allowed to vote
+    floor     a number that every new fencing token must exceed
+    longest   the longest lease, in ms
+    whole     whether the server is known to have lost none of the stored values
+    since     when a loss of the server's data was noticed
 
-The connection adds two last arguments to every script. The first is 0 if the server answers before it writes to disk,
-1 if it writes first, and 2 if it writes first but was a replica until now. The second is the id of the server's
-process. If that is not the process in ``run``, the server has restarted or lost its data. Then it replies ``Q`` and
-does nothing until the node is readmitted.
+The hash ``holdfast:quorum:numbers`` has the counters from which fencing tokens come. A new counter starts from the
+server's clock. Counters never expire. To limit how many there are, several locks share each counter.
+
+Each lock has keys with these suffixes:
+
+    h   the current holder; the key expires with the holder's lease
+    w   a sorted set of the waiters, in order of arrival
+    c   a hash with the details of the waiters
+    x   one key per released request, so that a delayed copy of the request is refused
+
+The client appends two arguments to every script call. The first says how durable the server is:
+
+    0   the server replies before it writes to disk
+    1   the server writes to disk before it replies
+    2   like 1, but the server used to be a replica
+
+The second is the server's current run id. If it differs from ``run``, the server has restarted or lost its data. The
+scripts then reply ``Q`` and do nothing, until the server is readmitted to the quorum.
 """
 
 from __future__ import annotations
@@ -141,9 +156,15 @@ local ours = held and held[1] == id
 # Each script below runs on one of the independent Redis servers that form the quorum. The module
 # `protocol` describes the replies.
 
-# This script acquires a lock, or joins its queue. Its arguments are the lock request's id, the attempt number, whether
-# to wait, the TTL in ms, the client's notification channel, the client's name, the data that the client attaches to the
-# lock, and the Redis hash field with the counter for the lock's fencing tokens.
+# This script acquires a lock, or joins its queue. Its arguments are:
+#   1. the id of the lock request
+#   2. the number of this attempt
+#   3. '1' if the client wants to wait when the lock is taken
+#   4. the TTL in ms
+#   5. the client's notification channel
+#   6. the client's name
+#   7. user data to store with the lock
+#   8. the name of the counter from which this lock's fencing tokens come
 TAKE = Script(
     LAYOUT_LINE,
     NODE,
@@ -257,9 +278,9 @@ return table.concat(replies, ' ')
 """,
 )
 
-# This script restores a lease, with its original fencing token, on a server that has lost it. It takes the arguments of
-# the script TAKE, followed by the token and a flag `strict`. If the flag is set, the server refuses if it may have
-# issued a higher token before it lost its data (see `protocol.RestoredClaim`).
+# This script restores a client's lock, with its original fencing token, on a server that has lost it. The arguments
+# describe the lock request, as for the script TAKE, and end with the token and a flag `strict`. A server that has lost
+# its data may have forgotten issuing a higher token. With `strict`, the script refuses whenever that is possible.
 REGRANT = Script(
     LAYOUT_LINE,
     NODE,
@@ -343,9 +364,11 @@ return {counts and 1 or 0, string.format('%.0f', highest), longest or '0', since
 """,
 )
 
-# A server that has lost its data does not count towards a majority until this script readmits it. The arguments are:
-# the time when the loss was noticed, the highest fencing token granted by a majority, the longest lease TTL in ms, and
-# whether the server has a copy of every stored value.
+# A server that has lost its data is excluded from voting. This script lets it vote again. Its arguments are:
+#   1. the time at which the loss was noticed
+#   2. the highest fencing token that a majority of the servers has issued
+#   3. the longest lease TTL in ms
+#   4. '1' if it is certain that the lost data included no values written by lock holders
 ADMIT = Script(
     LAYOUT_LINE,
     r"""

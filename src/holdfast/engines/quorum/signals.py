@@ -1,7 +1,8 @@
-"""Notifications from the nodes of a quorum: "this claim may be admitted now".
+"""Receiving "the lock is free" notifications from the Redis servers of a quorum.
 
-When a claim leaves, each node tells the claim that has waited longest there. One node may not know of the holder, so a
-client believes the notification once a majority of the nodes has sent it. Then the claim tries again.
+When a lock is released, each server notifies the client that has waited longest on that server. A single server can be
+wrong, because it might not know about the current holder. A client therefore waits until a majority of the servers has
+notified it. Then it tries again to acquire the lock.
 """
 
 from __future__ import annotations
@@ -35,9 +36,9 @@ class WakeupVotes:
         self._senders: dict[str, set[int]] = {}
 
     def receive(self, node: int, signal: Signal) -> None:
-        """Process a notification from one Redis server.
+        """Pass a notification from the Redis server ``node`` on to the client's ``deliver`` callback.
 
-        The notification that a lock is free is passed on once a majority of the servers has sent it.
+        A "lock is free" notification is held back until a majority of the servers has sent it.
         """
         if signal.kind != model.ADMITTED:
             self.deliver(signal)
@@ -73,7 +74,10 @@ class QuorumSubscription(NodeSubscription[int]):
 
     def begin(self) -> bool:
         if not self.is_ready:
-            raise self.refusal or Unavailable("a majority of the quorum's nodes has not confirmed the subscription")
+            raise self.refusal or Unavailable(
+                "cannot receive notifications about locks: a majority of the quorum's nodes has not confirmed "
+                "the subscription to this client's Pub/Sub channel"
+            )
         has_begun, self._has_begun = self._has_begun, True
         return not has_begun
 

@@ -1,1 +1,1 @@
-"""Redis and Valkey: one server, behind Sentinel, or a cluster."""
+"""The backend for Redis and Valkey. It supports standalone servers, Sentinel setups, and clusters."""

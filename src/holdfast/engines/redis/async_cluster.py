@@ -1,4 +1,7 @@
-"""The connections of one client to a Redis or Valkey cluster, for all tasks of an event loop: `cluster` says more."""
+"""The connections of an asyncio client to a Redis or Valkey cluster, shared by all tasks of its event loop.
+
+The design is explained in cluster.py, which has the synchronous version.
+"""
 
 from __future__ import annotations
 

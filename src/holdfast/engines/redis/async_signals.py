@@ -1,4 +1,7 @@
-"""Receiving notifications from a Redis server on an event loop: `signals` says more."""
+"""Receiving Pub/Sub notifications from a Redis server with asyncio.
+
+The design is explained in signals.py, which has the synchronous version.
+"""
 
 from __future__ import annotations
 
@@ -20,16 +23,15 @@ log = get_logger("holdfast.redis")
 class AsyncRedisSubscriber:
     """Receives published messages from one Redis server, in a background task."""
 
-    # The keys of `channels` are the Redis channels to subscribe to. Each value identifies the lock queue whose changes
-    # are published on that channel. The value '' marks the channel for messages addressed to this client. The callback
-    # `resync` is called after each reconnect, since messages may have been missed.
-
     def __init__(
         self,
         open_connection: Callable[[float], Awaitable[SharedRedisConnection]],
         where: str,
+        # The Redis channels to listen on. Each is mapped to the lock or group that it reports on, such as
+        # "lock:invoice". The client's private channel is mapped to ''.
         channels: dict[bytes, str],
         deliver: Deliver,
+        # Called after each reconnect, because messages may have been missed.
         resync: Callable[[], None],
         sharded: bool = False,
     ) -> None:

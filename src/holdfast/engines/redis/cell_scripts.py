@@ -1,7 +1,9 @@
-"""The Lua scripts for cells. Each operation is one script call.
+"""The Lua scripts that read and write cells on Redis. Each operation is one script call.
 
-A cell has two keys: a hash with its fence, version and value, and a hash with its entries. The value may be large, so
-only the scripts that return the value fetch it.
+A cell is a stored value plus a dictionary of entries. Only the holder of a lock may write it.
+
+Each cell is stored in two Redis hashes. One has the value, its version, and the identity of the permitted writer. The
+other has the dictionary. The value may be large, so a script fetches it only in order to return it.
 """
 
 from __future__ import annotations
@@ -16,10 +18,15 @@ local layout, turnstile, token, claim, opening, version, op, applied = unpack(fo
 if layout and layout ~= LAYOUT then return 'L ' .. layout end
 """
 
-# A cell is a stored value, with optional key-value entries, that only a lock's holder may write. The script `OPEN`
-# makes a client the cell's only permitted writer, and `PUT` writes the cell. Both reply with {accepted, version, token,
-# value, applied, foreign, turnstile}. `value` is nil if there is none. `applied` says which of the requested changes to
-# entries took effect. If the cell belongs to another lock, `foreign` is 1 and `turnstile` names that lock.
+# The script `OPEN` makes a lock holder the only writer of a stored value. The script `PUT` then writes the value.
+# Both reply with a list:
+#   1. 1 if the request was accepted, 0 if it was refused
+#   2. the version of the value
+#   3. the fencing token that may write now
+#   4. the value, or nil
+#   5. which of the requested updates to the value's dictionary took effect
+#   6. 1 if a different lock than the caller's protects the value
+#   7. the name of the lock that protects the value
 OPEN = Script(
     LAYOUT_LINE,
     _CELL,
@@ -71,8 +78,8 @@ return {1, version, token, false, applied, 0, turnstile}
 """,
 )
 
-# This script reads a cell (a stored value with keyed entries). The first argument is '1' to include the value. It is
-# followed by 'all' to read all entries, or by 'keys' and the keys of the entries to read.
+# This script reads a stored value and the dictionary that is stored with it. If the first argument is '1', the value is
+# included. The next argument is 'all' to read the whole dictionary, or 'keys' followed by the dictionary keys to read.
 READ = Script(
     LAYOUT_LINE,
     _CELL,

@@ -1,9 +1,12 @@
-"""The connections of one client to a Redis or Valkey cluster, for all threads of a process.
+"""The connections of a synchronous client to a Redis or Valkey cluster, shared by all threads of a process.
 
-All keys of a turnstile or cell have one hash tag, so that one node has them. The notifications for a client go to a
-plain channel, which the cluster forwards to every node. That may take 40 ms, since cluster nodes do not set
-TCP_NODELAY. So a client subscribes at each node that it calls, too, and delivers a notification once although it may
-arrive twice. The changes of a turnstile are published within its own shard where the servers can do that (Redis 7).
+All keys of one lock or stored value have the same hash tag, so they are on the same node.
+
+Notifications for a single client use ordinary Pub/Sub, which the cluster forwards to every node. Forwarding can take 40
+ms, because cluster nodes do not set TCP_NODELAY. To avoid that delay, a client also subscribes on each node that it
+sends requests to. A notification may then arrive twice, and the client drops the duplicate.
+
+Notifications about changes to a queue use sharded Pub/Sub if the servers support it (Redis 7).
 """
 
 from __future__ import annotations

@@ -115,7 +115,10 @@ class RedisConnection:
             self.sock.settimeout(left_s)
             data = self.sock.recv(65536)
             if not data:
-                raise OutcomeUnknown("the server closed the connection")
+                raise OutcomeUnknown(
+                    "the Redis server closed the connection before replying, so the request may or may not have "
+                    "been executed"
+                )
             replies += self._replies.feed(data)
 
     def close(self) -> None:
@@ -234,9 +237,9 @@ class SharedRedisConnection(asyncio.Protocol):
         self._timer = None if at == NEVER_S else self._loop.call_at(at, self._time_out)
 
     def _time_out(self) -> None:
-        """Fail each pending request whose timeout has passed with `OutcomeUnknown`.
+        """Give an `OutcomeUnknown` error to each pending request that has timed out.
 
-        If the server has sent nothing at all since such a request was sent, also close the connection.
+        If the server has sent nothing at all since such a request went out, also close the connection.
         """
         now = self._loop.time()
         silence: OutcomeUnknown | None = None

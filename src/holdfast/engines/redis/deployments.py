@@ -1,4 +1,4 @@
-"""What a URL or a redis-py client names: one Redis server, a service behind Sentinel, or a cluster."""
+"""Working out from a URL or a redis-py client whether to use a standalone Redis server, Sentinel, or a cluster."""
 
 from __future__ import annotations
 
@@ -130,13 +130,13 @@ class _UrlParts(NamedTuple):
 
 
 def _split(url: str, port: int, asynchronous: bool, form: str, own_options: Sequence[str] = ()) -> _UrlParts:
-    """Parse a Redis URL that names several hosts. Return its hosts, its path, its connection settings, and the options
-    that are meant for holdfast rather than redis-py.
+    """Parse a Redis URL with several hosts. Return its hosts, its path, its connection settings,
+    and holdfast's own options.
 
-    ``port`` is the default port. ``asynchronous`` says whether the settings are for asyncio connections.
+    ``port`` is the default port. ``asynchronous`` says whether the settings are for asyncio connections. ``form`` is
+    an example of a valid URL, to show in error messages. ``own_options`` names the query parameters that are for
+    holdfast rather than for redis-py.
     """
-    # `own_options` are the names of options that only holdfast knows. `form` is an example of a valid URL for error
-    # messages.
     scheme, _, rest = url.partition("://")
     rest, _, query = rest.partition("?")
     netloc, _, path = rest.partition("/")

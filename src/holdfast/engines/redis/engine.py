@@ -1,8 +1,10 @@
-"""The Redis and Valkey engine. Each operation is one script call, and the call that releases a claim admits the next.
+"""The backend for Redis and Valkey.
 
-All guarantees hold as long as the server keeps its memory. A failover to a replica may forget claims, and so does a
-restart without persistence. Tokens rise all the same, since they follow the server's clock: a cell that forgot nothing
-still refuses a former holder.
+Each operation is one Lua script call. The call that releases a lock also grants it to the next waiter.
+
+All guarantees hold as long as the server keeps its data. A failover to a replica may lose locks, and a restart without
+persistence does lose them. Fencing tokens still keep increasing, because they follow the server's clock. A value
+protected by a lock therefore still rejects writes from former holders, provided that its own data was not lost.
 """
 
 from __future__ import annotations
@@ -307,10 +309,13 @@ class RedisEngine:
 
 
 def _with_acks(request: Request[T], acks: ReplicaAcks, has_written: Callable[[T], bool]) -> Request[T]:
-    """Return a request that also waits until enough replicas have confirmed its write.
+    """Wrap a Redis ``request``, so that it also waits until enough replicas have confirmed its write.
 
-    The request raises `OutcomeUnknown` if too few replicas do so in time, since a failover could lose the write. The
-    caller then has to repeat the write or undo it.
+    ``acks`` says how many replicas must confirm, and how soon. ``has_written`` tells from the request's result
+    whether anything was written.
+
+    If too few replicas confirm a write in time, the new request raises `OutcomeUnknown`, because a failover could lose
+    the write. The caller must then repeat the write or undo it.
     """
     timeout_ms = math.ceil(acks.timeout_s * 1000)  # round up, because WAIT with 0 waits for ever
     wait = Request(request.op, WaitCommand(pack("WAIT", str(acks.replicas), str(timeout_ms))), int)
@@ -324,7 +329,7 @@ def _with_acks(request: Request[T], acks: ReplicaAcks, has_written: Callable[[T]
                 acknowledged = f"{acknowledged} of {acks.replicas} replicas acknowledged it within {acks.timeout_s:g} s"
             raise OutcomeUnknown(
                 f"the primary stored the {request.op} request, but a failover may lose it because too few "
-                f"replicas confirmed it: {acknowledged}"
+                f"replicas confirmed it (details: {acknowledged})"
             )
         return result  # type: ignore[no-any-return]
 

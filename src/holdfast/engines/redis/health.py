@@ -1,7 +1,10 @@
-"""What `holdfast doctor` reads from Redis or Valkey: from one server, the primary behind Sentinel, or a cluster.
+"""Collecting the settings and state of Redis or Valkey for the command `holdfast doctor`.
 
-Only commands that change nothing are sent: INFO, CONFIG GET, TIME, PING, ACL WHOAMI and DRYRUN, CLUSTER INFO and NODES,
-SENTINEL MASTER, and an EVALSHA of the script that reads a cell. A server without that script replies NOSCRIPT.
+This works for a standalone server, for a Sentinel setup, and for a cluster.
+
+Only read-only commands are sent: INFO, CONFIG GET, TIME, PING, ACL WHOAMI, ACL DRYRUN, CLUSTER INFO, CLUSTER NODES and
+SENTINEL MASTER. To measure latency, a read-only Lua script is also called with EVALSHA. The script is never uploaded,
+so a server that lacks it just replies NOSCRIPT.
 """
 
 from __future__ import annotations
@@ -53,7 +56,10 @@ NEEDS_BY_SENTINEL = (("ROLE",),)
 
 
 def needed_commands(key: str) -> Commands:
-    """Return an example of each Redis command that holdfast needs."""
+    """Return the Redis commands that holdfast needs, with sample arguments for a permission check by ACL DRYRUN.
+
+    ``key`` is the Redis key to use in those arguments.
+    """
     return (
         ("EVALSHA", "0" * 40, "1", key), ("EVAL", "return 1", "1", key), ("PING",), ("SCAN", "0"),
         ("SUBSCRIBE", CHANNEL), ("UNSUBSCRIBE", CHANNEL), ("PUBLISH", CHANNEL, ""), ("HSET", key, "a", "b"),
@@ -120,9 +126,12 @@ def read_server(server: RedisTarget, call: bytes, needs: Commands, timeout_s: fl
 def read_connected(
     connection: RedisConnection, call: bytes, needs: Commands, timeout_s: float, measure_s: float
 ) -> NodeFacts:
-    """Read the settings and the state of a connected Redis server."""
-    # `call` is an encoded Redis command that is sent to measure the response time; it is skipped if empty. `needs`
-    # lists the commands that the Redis user must have permission to run.
+    """Read the settings and the state of a connected Redis server, and measure its latency.
+
+    ``call`` is an encoded command to time in addition to PING, or empty for none. ``measure_s`` is how many seconds
+    to spend on measuring. ``needs`` lists the commands for which to check the user's permissions. ``timeout_s``
+    limits the wait for each reply.
+    """
 
     def execute(*words: str) -> Any:
         return connection.exchange(pack(*words), 1, timeout_s)[0]
@@ -158,8 +167,10 @@ def read_connected(
 def _read_config(
     execute: Callable[..., Any], info: dict[str, str], says: dict[str, str], unread: dict[str, str]
 ) -> None:
-    """Read the settings of a Redis server with CONFIG GET into the dict ``says``, falling back on its INFO fields
-    (``info``). The errors for settings that cannot be read go into ``unread``.
+    """Read the settings of a Redis server with CONFIG GET. The function ``execute`` sends one command to the server.
+
+    Each setting is stored in the dict ``says``. If CONFIG GET is refused, the setting is looked up in ``info``, the
+    output of INFO. If that fails too, the error is stored in the dict ``unread``.
     """
     for name in CONFIG:
         reply = execute("CONFIG", "GET", name)
@@ -182,17 +193,19 @@ def _replicas(primary: NodeFacts) -> list[str]:
 
 
 def _read_replica(server: RedisTarget, primary: NodeFacts, host: str, needs: Commands, timeout_s: float) -> NodeFacts:
-    """Read the settings and the state of the Redis replica at ``host`` for `holdfast doctor`.
+    """Read the settings and the state of the Redis replica at ``host``, for `holdfast doctor`.
 
-    ``server`` has the connection options of its primary. If the replica cannot be read, the result
-    contains the reason instead.
+    ``server`` supplies the connection options, such as the password. ``primary`` is what was already read from the
+    primary. ``needs`` lists the commands for which to check the user's permissions. If the replica cannot be read, the
+    result contains the reason.
     """
     says, name, port = {"follows": primary.where}, *host.rpartition(":")[::2]
     try:
         if "path" in server.options:
             raise Unavailable(
-                "the Redis replica was not checked: holdfast connects to the primary through a Unix socket, "
-                "so the replica's address, as the primary reports it, may not be valid on this machine"
+                "the Redis replica was not checked, because the primary is reached through a Unix socket and "
+                "the replica's address may not be valid on this machine: connect over TCP to check the "
+                "replica's settings too"
             )
         facts = read_server(server.at(name, int(port)), b"", needs, timeout_s, 0.0)
     except HoldfastError as error:
@@ -206,7 +219,10 @@ def _unwrap(reply: Any) -> Any:
 
 
 def parse_fields(reply: Any, command: str, unread: dict[str, str]) -> dict[str, str]:
-    """Parse lines like ``name:value`` into a dict."""
+    """Parse the ``name:value`` lines of a Redis reply, such as that to INFO, into a dict.
+
+    If ``reply`` is an error, return an empty dict, and store the error text in ``unread[command]``.
+    """
     if type(reply) is ErrorReply:
         unread[command] = one_line(reply.text)
         return {}
@@ -227,8 +243,12 @@ def _read_clock(execute: Callable[..., Any], unread: dict[str, str]) -> ClockOff
 
 
 def _read_rights(execute: Callable[..., Any], needs: Commands, says: dict[str, str], unread: dict[str, str]) -> None:
-    """Find out which of the needed Redis commands this user may not execute."""
-    # The findings are stored in `says`. If the server refuses the ACL commands, its error is stored in `unread`.
+    """Check which of the commands in ``needs`` the current Redis user may not run.
+
+    The function ``execute`` sends one command to the server. The user's name is stored in ``says["user"]``. The
+    forbidden commands are stored in ``says["acl_denied"]``, separated by spaces. If the server refuses the check
+    itself, its error is stored in ``unread["acl"]``.
+    """
     user = execute("ACL", "WHOAMI")
     if type(user) is ErrorReply:
         unread["acl"] = one_line(user.text)

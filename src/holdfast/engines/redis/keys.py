@@ -1,7 +1,17 @@
-"""The names of the keys and channels of a namespace on Redis, and their packed form in script calls.
+"""Building the names of holdfast's Redis keys and channels, and encoding them as arguments for Lua scripts.
 
-A turnstile has the keys ``holdfast:{NAMESPACE:KIND:NAME}:h`` and ``…:a``, ``…:w``, ``…:e``, ``…:t``, which `scripts`
-explains, and a key for each tombstone. The text in braces is a hash tag, so one node of a cluster has them all.
+The queue of a lock is stored in five keys. They are named ``holdfast:{NAMESPACE:KIND:NAME}:`` followed by one letter:
+
+    h   the details of all holders and waiters
+    a   the holders
+    w   the waiters, in order of arrival
+    e   the waiters, by the end of their lease
+    t   the last fencing token
+
+A released lock request may leave one more key behind, which blocks delayed copies of that request. The module
+`scripts` explains all these keys.
+
+The text in braces is a hash tag, so all keys of a lock are on the same cluster node.
 """
 
 from __future__ import annotations
@@ -33,20 +43,20 @@ class RedisLockKeys:
     last acquisition of that lock.
     """
 
-    # `lock` is the Redis key of the lock itself. `both` is the encoded key list for a Lua script call: the count 2,
-    # then `lock`, then the key that stores the last fencing token issued. `queues` says whether this client's last
-    # request for the lock had to wait. When a request gets the lock and nobody else is queued, `alone` is set to its
-    # id and `alone_until` to the end of its lease. `last` holds the parameters of the last request, and `arguments`
-    # caches their encoded form.
-
     __slots__ = ("alone", "alone_until", "arguments", "both", "last", "lock", "queues")
 
     def __init__(self, lock: bytes, last_token: bytes) -> None:
+        # The Redis key of the lock itself.
         self.lock = lock
+        # The encoded key list for a Lua script call: the lock's key, and the key that stores the last fencing token.
         self.both = _TWO + lock + last_token
+        # The id of the last request that got the lock while nobody else was waiting.
         self.alone = ""
+        # Whether this client had to wait the last time it asked for the lock.
         self.queues = False
+        # The time at which the lease of the lock request `self.alone` expires.
         self.alone_until = 0.0
+        # The parameters of the last lock request. If the next one has the same, it reuses their encoding, `arguments`.
         self.last: tuple[object, ...] = ()
         self.arguments = b""
 
@@ -91,8 +101,10 @@ class RedisKeys:
         return b"%b{%b}:t" % (start, tag_in(slot, tag))
 
     def enter_spans_slots(self, address: str) -> bool:
-        """Return whether the Redis keys of the lock at ``address`` are in a different hash slot than the namespace's
-        fencing token counter. A request to join (enter) the lock's queue normally uses both.
+        """Return whether acquiring the lock named ``address`` would use Redis keys in two different hash slots.
+
+        Acquiring normally uses both the lock's own keys and a key that all locks share, which
+        stores the last fencing token.
         """
         return self.slot(address) != slot_of_channel(self._last_token)
 
@@ -107,11 +119,11 @@ class RedisKeys:
         return bulk(self.last_token_in(slot_of_channel(name)) if self.by_slot else self._last_token)
 
     def pack(self, address: str) -> bytes:
-        """Return the Redis key names of the lock queue at ``address``, encoded as script
-        arguments. The result is not cached.
+        """Return the five Redis keys that store the queue of the lock named ``address``,
+        encoded as Lua script arguments.
         """
-        # This method is used when many queues are listed. Caching their key names would push those of frequently
-        # used queues out of the cache.
+        # Do not cache the result. This method is used to list many locks, whose keys would push those of frequently
+        # used locks out of the cache.
         return _pack_five(self._name(address).encode())
 
     def pack_lock(self, address: str) -> bytes:
@@ -119,13 +131,16 @@ class RedisKeys:
         return bulk(self.first(address))
 
     def pack_cell(self, cell: str) -> bytes:
-        """Encode the names of the Redis keys for a cell (a stored value)."""
+        """Return the two Redis keys of the stored value named ``cell``, encoded as Lua script arguments.
+
+        One key holds the value itself, and the other holds a dictionary that is stored with it.
+        """
         name = self._name(cell)
         return _TWO + bulk(f"{name}:cell") + bulk(f"{name}:entries")
 
     def first(self, address: str) -> bytes:
-        """Return the name of the first Redis key (suffix ``:h``) of the lock queue at ``address``. A queue may
-        be stored in several keys.
+        """Return the main Redis key of the lock named ``address``. It ends in ``:h``, and
+        stores the holders and waiters.
         """
         return f"{self._name(address)}:h".encode()
 

@@ -107,7 +107,7 @@ class RedisLink(RedisLinkBase):
 
     def _connect(self, timeout_s: float) -> RedisConnection:
         """Open a connection to the Redis server for requests."""
-        # If another server has become the primary, also reconnect the subscriber.
+        # After a failover, the separate Pub/Sub connection must also move to the new primary.
         connection = self._open_connection(timeout_s)
         if self._has_left_server:
             self._has_left_server = False

@@ -1,4 +1,7 @@
-"""Listing the turnstiles on a Redis by the names of their keys, page by page, since there may be very many."""
+"""Listing the locks, semaphores, elections and groups on a Redis server by scanning its keys.
+
+There may be very many, so they are fetched page by page.
+"""
 
 from __future__ import annotations
 

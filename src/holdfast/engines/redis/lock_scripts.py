@@ -1,31 +1,54 @@
-"""The Lua scripts for exclusive locks: turnstiles that admit one claim at a time, and announce no changes.
+"""The Lua scripts for exclusive locks on Redis, optimized for speed.
 
-Such a lock is one hash, ``h``. While it is free, or has a single claim, an operation costs the server a few reads and
-one write. Each script begins with the usual cases, written in a straight line, because functions cost time in every
-call that defines them. The hash has these fields:
+Semaphores, and queues that notify clients of every change, use the general scripts in the module `scripts` instead.
 
-* ``v``: the layout. ``t``: the last token. ``u`` and ``m``: until when a claim with the ttl ``m`` may enter without the
-  other key, and without a change of the time at which this one expires.
-* ``l`` and an id: the claim of a holder behind which nobody has waited. Deleting this field releases the lock.
-  It exists only beside exactly the four fields above, because the scripts find it by the number of fields.
-* ``o``, ``f``, ``d`` and ``w`` otherwise: the id of the holder, when its lease began or was renewed, its ttl, and '1'
-  if it was told that others wait.
-* ``y`` and ``z``: the ids of the first and the last waiting claim. ``e``: when the last one entered, if it is known.
-* ``c`` and an id: the record of a claim. ``n`` and ``p`` and an id: the waiting claims behind and ahead of it.
-* ``x`` and an id: a tombstone. It has the reply to the first `LEAVE_LOCK`, and the time when it expires.
+An exclusive lock is stored in a single hash, whose key ends in ``h``. Without contention, an operation costs a few
+reads and one write. Each script starts with straight-line code for the common cases, because defining a Lua
+function costs time on every call.
 
-A record has 16 digits for the time when the lease began or was renewed, 16 for the token, and then the packed ttl,
-channel, owner and payload. Times are texts in µs since 1970. All have the same length, so that they can be compared
-without turning them into numbers.
+Four fields of the hash describe the lock itself:
 
-A waiting claim whose lease has ended is removed when the claim behind it asks, or when its turn comes.
+    v       the version of the storage format
+    t       the last fencing token
+    u, m    a deadline and a TTL for the fast path (see below)
 
-The other key is that of the last token of the namespace. `scripts` explains it, and also the layout that clients of the
-first release know. As long as those may be in use, exclusive locks have that layout, and the reply is `OTHER`.
+A holder that has had no waiter behind it is stored in one more field:
 
-From a lock's second use on, tokens are noted in the hash only, for ten seconds after each write of the other key. The
-end of these ten seconds is also stored in the lock's key ``t``, for an hour. So tokens rise even if the hash has
-expired, and the server's clock is then set back into these ten seconds. A lock that is used once needs no such key.
+    l<id>   the holder's record; deleting this field releases the lock
+
+The scripts detect that field by counting fields. It may therefore exist only alongside exactly the four fields above.
+In all other cases, these fields are used:
+
+    o       the id of the holder
+    f       when the holder's lease began or was last renewed
+    d       the holder's TTL
+    w       '1' if the holder was told that others are waiting
+    y, z    the ids of the first and the last waiter
+    e       when the last waiter arrived, if known
+    c<id>   the record of a holder or waiter
+    n<id>   the id of the next waiter behind this one
+    p<id>   the id of the previous waiter
+    x<id>   a note that this request was released: the reply to its first LEAVE_LOCK, and when the note expires
+
+A record starts with 16 digits for the time when the lease began or was renewed, and 16 digits for the token. The packed
+TTL, notification channel, owner and payload follow. Times are strings of microseconds since 1970. They all have the
+same length, so they can be compared without converting them to numbers.
+
+A waiter whose lease has expired is removed when its turn comes, or when the waiter behind it asks for its status.
+
+Fencing tokens come from the server's clock, and must increase even if that clock is set back. For this purpose, all
+locks of a namespace share one key with the last token, as `scripts` explains.
+
+The fast path avoids that shared key. From a lock's second use on, each write of the shared key reserves the next ten
+seconds of tokens for the lock. The field ``u`` is the end of that period. Until then, a request whose TTL equals ``m``
+records its token in the hash only. It also leaves the expiry time of the hash unchanged.
+
+The end of the reserved period is also kept for an hour in a separate key of the lock, which ends in ``:t``.
+Tokens thus increase even if the hash expires and the clock is then set back into that period. A lock that is used
+only once needs no such key.
+
+The first version of holdfast cannot read this format. While clients of that version may be running, exclusive locks are
+stored in the format of `scripts`. The scripts here then reply `OTHER`.
 """
 
 from __future__ import annotations
@@ -192,9 +215,12 @@ local function forget()
 end
 """
 
-# This script acquires an exclusive lock or joins its queue. ARGV[4] is 1 if the client does not want to wait. It is 2
-# if the client expects the lock to be contended, in which case the script skips its HLEN check of the lock's hash. If
-# the lock is granted, the end of the reply says where the holder is stored: 0 for the hash field ``l``, otherwise -1.
+# This script acquires an exclusive lock, or joins its queue. ARGV[4] selects the mode:
+#   0: wait if the lock is taken
+#   1: do not wait
+#   2: like 0, but the client expects to wait, so the script skips its shortcut for a free lock
+# When the lock is granted, the reply ends in 0 if the client can release it by deleting a single hash field. It ends
+# in -1 if the release needs the script LEAVE_LOCK.
 ENTER_LOCK = Script(
     _CONSTANTS,
     _TIME,
@@ -327,9 +353,9 @@ return existed
 """,
 )
 
-# This script renews several exclusive locks. For each lock it takes one key and three arguments: the id of the client's
-# queue entry, the TTL, and a string that combines the TTL with the client's notification channel. That string has the
-# same format as in the stored queue entry.
+# This script renews several exclusive locks. For each lock it takes one key and three arguments. The first two are the
+# id of the lock request and the TTL in ms. The third is the TTL again plus the client's notification channel, encoded
+# with MessagePack. The script can compare and store those bytes without decoding them.
 RENEW_LOCKS = Script(
     _CONSTANTS,
     _TIME,

@@ -1,7 +1,11 @@
-"""The requests for exclusive locks, which have a layout of their own: see `lock_scripts`.
+"""Building the Redis requests that acquire, renew and release exclusive locks.
 
-While processes of the first release may be there, such a lock is stored as any other turnstile. The reply says so, and
-then the link sends the request for that. Later requests begin with that layout, until a reply says the opposite.
+Exclusive locks can be stored in two formats. The newer, faster one is described in `lock_scripts`. The older one is
+the format that semaphores use. It is kept while processes with the first version of holdfast may be running,
+because they know no other.
+
+If a request assumes the wrong format, the server says so, and the client repeats the request for the other format.
+Later requests start with whichever format the server last asked for.
 """
 
 from __future__ import annotations
@@ -37,14 +41,17 @@ MET_OLDER, MET_OLDER_AT_LOCK, EXPECTS_OLDER = bulk("1"), bulk("2"), bulk("3")
 
 
 def expects_older() -> bool:
-    """Return whether an environment variable tells this client to store locks in the Redis data format
-    of holdfast's first release.
+    """Return whether the environment variable HOLDFAST_REDIS_LOCK_LAYOUT is set to 1.
 
-    Raises `Misuse` if the variable, whose name is in `LAYOUT_VARIABLE`, has any value other than 1 or empty.
+    That setting makes this client store locks in the Redis format of holdfast's first version. Raises `Misuse` for
+    any other non-empty value.
     """
     layout = os.environ.get(LAYOUT_VARIABLE, "")
     if layout not in ("", "1"):
-        raise Misuse(f"{LAYOUT_VARIABLE} must be 1 or not set, not {shown(layout)}")
+        raise Misuse(
+            f"{LAYOUT_VARIABLE} must be 1 or not set, not {shown(layout)}; set this environment variable to 1 to "
+            "store locks on Redis in the format of holdfast's first version"
+        )
     return layout == "1"
 
 
@@ -56,11 +63,12 @@ def with_argument(call: ScriptCall, argument: bytes) -> ScriptCall:
 
 
 def is_exclusive(turnstile: Turnstile) -> bool:
-    """Return whether ``turnstile`` (a lock, semaphore or group) is an exclusive lock created by the application. Only
-    such locks are stored in the newer Redis format of `lock_scripts`.
+    """Return whether ``turnstile`` is an application's exclusive lock, and so may use the newer
+    Redis format of `lock_scripts`.
 
-    The first release of holdfast cannot read that format. holdfast's internal locks therefore keep the older format, so
-    that processes running that release can still join a job or a set of partitions.
+    The result is False for semaphores and groups. It is also False for the locks that holdfast takes internally, for
+    example for batch jobs. Those keep the older format, so that processes running holdfast's first version can still
+    take part in the same work.
     """
     return (
         turnstile.kind == "lock"
@@ -80,8 +88,9 @@ class LockCall(ScriptCall):
     requests: LockRequests
 
     def other(self) -> ScriptCall:
-        """Return the Lua script call that performs this same lock operation on data in the older Redis format, which
-        holdfast's first release used.
+        """Return a version of this script call for locks that are stored in the older Redis format.
+
+        That is the format that the first version of holdfast used.
         """
         raise NotImplementedError
 
@@ -91,7 +100,10 @@ class LockCall(ScriptCall):
 
 
 class PlainLockCall(LockCall):
-    """A call of a Lua script that releases an exclusive lock on Redis, or reads who holds it and who waits for it."""
+    """A Lua script call on an exclusive lock that needs no special handling of its reply.
+
+    It is used for releasing a lock, and also for listing a lock's holder and waiters.
+    """
 
     __slots__ = ("_build_other",)
 
@@ -129,7 +141,10 @@ class EnterCall(LockCall):
         return self.requests.enter_other(self.turnstile, self.claim, self.nowait)
 
     def parse(self, reply: bytes) -> ClaimStatus:
-        """Parse the reply to a request for a lock. Raises `Misuse` if the lock has a different capacity."""
+        """Parse Redis's reply to a request to acquire an exclusive lock.
+
+        Raises `Misuse` if other clients are using the same lock with more than one permit.
+        """
         if reply[:2] == b"1 " and reply[-4:] == b" 0 0":
             # This client got the lock, and nobody else is in the queue. Remember that, because until the lease expires,
             # the lock can be released with a shorter request.
@@ -138,8 +153,9 @@ class EnterCall(LockCall):
             return ClaimStatus(State.ADMITTED, int(reply[2:-4]))
         if reply in (AS_LOCK, AS_OTHERS):
             raise Unavailable(
-                "the lock request failed, because other clients changed the format in which "
-                f"{self.turnstile.address} is stored on Redis while the request was in progress"
+                f"the lock request failed, because other clients switched {self.turnstile.address} between "
+                "the Redis formats of older and newer holdfast versions while the request was in progress; "
+                "try again"
             )
         status = parse_entered(self.turnstile, reply)
         self.keys.queues = status.state is State.WAITING
@@ -167,10 +183,10 @@ class ReleaseAlone(FieldRemoval):
 
 
 class OlderCall(ScriptCall):
-    """A call of a Lua script on an exclusive lock, which assumes that Redis stores the lock in the format
-    of holdfast's first release.
+    """A Lua script call on an exclusive lock that is assumed to be stored in holdfast's older Redis format.
 
-    If the server replies that the lock is in the newer format, the equivalent call ``then`` is sent next.
+    The argument ``then`` is the equivalent call for the newer format. It is sent if the server replies
+    that the assumption was wrong.
     """
 
     __slots__ = ("then",)
@@ -189,9 +205,9 @@ class OlderCall(ScriptCall):
 class LockRequests:
     """Builds the requests to Redis that acquire, renew and release exclusive locks."""
 
-    # Exclusive locks have their own storage format in Redis. For compatibility with holdfast's first release, a lock
-    # may instead be stored in the format that semaphores use. The callbacks `enter`, `leave` and `look` build the
-    # script calls for that format.
+    # Exclusive locks normally use a Redis format that is optimized for them. While the first version of holdfast
+    # is in use, they fall back to an older format. The callbacks `enter`, `leave` and `look` build the script
+    # calls for the older format.
 
     def __init__(
         self,
@@ -207,8 +223,10 @@ class LockRequests:
         """Whether requests begin with the layout of the first release."""
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
-        """Build the request that acquires the exclusive lock ``turnstile`` for ``claim``. If the lock is taken, the
-        request joins its queue, unless ``nowait`` is set.
+        """Build the Redis request that acquires an exclusive lock.
+
+        ``turnstile`` identifies the lock. ``claim`` has the details of this acquisition, such as its id and TTL. If the
+        lock is taken, the client joins its queue, unless ``nowait`` is set.
         """
         keys = self._keys.of_lock(turnstile.address)
         about = ("1" if nowait else "2" if keys.queues else "0", *claim[2:])
@@ -221,16 +239,21 @@ class LockRequests:
         return Request("enter", call, call.parse)
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:
-        """Return the request to release a lock, or to leave its queue."""
+        """Build the Redis request that releases the lock ``turnstile``, or stops waiting for it.
+
+        ``claim_id`` is the id under which the lock was requested. If ``tombstone`` is true, Redis remembers the
+        release, so that a delayed request with that id cannot take the lock.
+        """
         keys = self._keys.of_lock(turnstile.address)
         if keys.alone == claim_id and not tombstone and now() < keys.alone_until:
             return Request("leave", ReleaseAlone(self, keys, turnstile, claim_id), parse_bool)
         return Request("leave", self.leave_call(turnstile, claim_id, tombstone), parse_bool)
 
     def leave_call(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> ScriptCall:
-        """Build the invocation of the Lua script that releases an exclusive lock on Redis.
+        """Build the Lua script call that releases the exclusive lock ``turnstile``.
 
-        With ``tombstone``, Redis remembers the release, so that a delayed request cannot take the lock again.
+        ``claim_id`` is the id under which the lock was requested. If ``tombstone`` is true, Redis remembers the
+        release, so that a delayed request with that id cannot take the lock.
         """
         keys, id = self._keys.of_lock(turnstile.address), claim_id.encode()
         packed = b"%b$%d\r\n%b\r\n%b" % (keys.both, len(id), id, _YES if tombstone else _NO)
@@ -259,8 +282,11 @@ class LockRequests:
 def _pack_arguments(way: str, ttl_s: float, inbox: str, owner: str, payload: bytes) -> bytes:
     """Encode the arguments of the Lua script that acquires an exclusive lock.
 
-    ``way`` is "1" if the client will not wait, "2" if it had to queue for this lock last time, and "0" otherwise.
-    ``inbox`` is the client's address for notifications.
+    ``way`` is "1" if the client will not wait. It is "2" if the client expects to wait, so the script can skip its
+    shortcut for a free lock. Otherwise it is "0".
+
+    ``inbox`` is the client's address for notifications. ``owner`` is the client's name, and ``payload`` is user
+    data to store with the lock.
     """
     ttl = _milliseconds(ttl_s)
     record = b"".join(map(_pack_raw, (ttl, _channel(inbox), owner.encode(), payload)))

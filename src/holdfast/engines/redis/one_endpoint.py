@@ -1,8 +1,8 @@
-"""Finding out whether one address stands for a whole cluster.
+"""Detecting a Redis cluster that hides behind a single address.
 
-That is so with ElastiCache Serverless, and with Azure's Enterprise policy. Such an address looks like a single server,
-but it refuses scripts whose keys have several hash slots. Only the first refusal shows that. From then on, the client
-uses the keys of a cluster, and renews claims slot by slot.
+Examples are ElastiCache Serverless and Azure's Enterprise clustering policy. Such a service looks like a single server,
+but it refuses scripts whose keys are in different hash slots. The client finds out only at the first refusal. From then
+on, it uses the key names meant for clusters, and renews its locks with one request per hash slot.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ def adapt_keys(keys: RedisKeys, start: Callable[[], Operation[T]]) -> Operation[
     This is needed for services that look like a single Redis server, but require all keys of a script
     call to be in one hash slot.
     """
-    # After a CROSSSLOT error, `keys` is switched to the new names and the operation is run again. Raises `Unsupported`
-    # if the server serves only some of the hash slots, as a single node of a cluster does.
+    # This function raises `Unsupported` if the server turns out to be just one node of a cluster, with
+    # only some of the hash slots.
     names = keys.of_turnstile
     try:
         return (yield from start())

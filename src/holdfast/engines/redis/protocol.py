@@ -1,7 +1,8 @@
-"""The Redis protocol as bytes: commands are packed, replies are parsed, and error replies become holdfast's errors.
+"""The Redis wire protocol: encoding commands, parsing replies, and turning error replies into holdfast's exceptions.
 
-redis-py only opens connections, which includes TLS, passwords and the choice of a database. From then on holdfast reads
-and writes the sockets itself: a lock is two round trips, and redis-py's code for them takes as long as the server does.
+redis-py is used only to open connections, which covers TLS, passwords and selecting a database. After that, holdfast
+reads and writes the sockets itself, for speed. Acquiring and releasing a lock takes just two round trips. redis-py
+would spend as much time on them as the server does.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ def error_code(text: str) -> str:
 
 
 class CrossSlot(Unsupported):
-    """Raised if a server refuses a script call with keys in several hash slots."""
+    """The CROSSSLOT error of a Redis cluster: a Lua script was called with keys from different hash slots."""
 
 
 # The following code encodes commands in the Redis wire protocol.
@@ -144,9 +145,9 @@ def following(body: Any, reply: Any) -> ScriptCall | None:
 
 def to_resend(bodies: list[Any], replies: Sequence[Any]) -> list[int]:
     """Return which requests to repeat, because the server did not know their Lua scripts."""
-    # Two other kinds of request are repeated as well. One is a refused script call that has a fallback script; the
-    # fallback replaces it in `bodies`. The other is a WAIT command that directly follows a repeated request, since it
-    # waits for that request to be replicated.
+    # Two more cases need resending. First, a script may reply that a lock is stored in a different format. The call for
+    # that format then replaces the original in `bodies`. Second, a WAIT command applies to the request just before it,
+    # so it is resent whenever that request is.
     again: list[int] = []
     for i, reply in enumerate(replies):
         if other := following(bodies[i], reply):
@@ -294,8 +295,8 @@ entry."""
 
 def parse_signals(message: bytes, address: str | None) -> Iterable[Signal]:
     """Parse a Redis pub/sub message into the notifications about locks that it carries."""
-    # If the message was published on the channel for changes of a lock's queue, `address` is the address of that queue.
-    # It is '' for a message sent directly to this client.
+    # If `address` is set, it names a lock or group, and the message just says that its queue has changed. Otherwise the
+    # message was sent to this client alone.
     if address:
         return (Signal(model.CHANGED, address),)
     return [Signal(kind, message[1:].decode()) for kind in _SIGNALS.get(message[:1], ())]
@@ -323,7 +324,7 @@ def exception_for(text: str) -> HoldfastError:
     ):
         return Misuse(f"Redis refused the user or password: {text}; give them in the URL: redis://user:password@host")
     if code == "NOPERM" or "ACL failure" in text or "user executing the script can't" in text:
-        return Misuse(f"Redis forbids what holdfast needs: {text}; {ACL_HELP}")
+        return Misuse(f"Redis forbids a command, key or channel that holdfast needs: {text}; {ACL_HELP}")
     if code == "READONLY":
         return Unavailable(f"this Redis is a read-only replica: {text}; connect to the primary")
     if code == "LOADING":
@@ -336,21 +337,32 @@ def exception_for(text: str) -> HoldfastError:
         kind = CrossSlot if code == "CROSSSLOT" else Unsupported
         return kind(f"this Redis is a node of a cluster: connect to redis+cluster://host,host instead ({text})")
     if code == "TRYAGAIN":
-        return Unavailable(f"the cluster is moving the hash slot of this name to another node: {text}")
+        return Unavailable(
+            f"the cluster is moving the hash slot of the requested lock or value to another node: {text}"
+        )
     if code == "CLUSTERDOWN":
-        return Unavailable(f"no node of the cluster serves the hash slot of this name at present: {text}")
+        return Unavailable(
+            f"no node of the cluster serves the hash slot of the requested lock or value at present: {text}"
+        )
     if code == "NOREPLICAS":
         return Unavailable(f"Redis takes no writes, since it has too few replicas (min-replicas-to-write): {text}")
     if "non deterministic" in text:
         return Misuse(f"this Redis is too old, holdfast needs Redis 5 or newer: {text}")
     if code == "WRONGTYPE" or "WRONGTYPE" in text:
-        return Misuse(f"another program uses a key of holdfast: {text}; connect with a namespace= of your own")
+        return Misuse(
+            f"another program uses one of holdfast's Redis keys (Redis replied: {text}); connect with a "
+            "namespace= of your own"
+        )
     if "SELECT is not allowed in cluster mode" in text:
-        return Misuse(f"this cluster has only the database 0: {text}; leave the number at the end of the URL out")
+        return Misuse(
+            f"this cluster has only the database 0 (Redis replied: {text}); remove the database number from the "
+            "end of the URL"
+        )
     if "DB index" in text:
         return Misuse(
-            f"Redis has no such database: {text}; change the number at the end of the URL, or raise the setting "
-            "databases (on a cluster: cluster-databases, since Valkey 9)"
+            f"Redis has no such database: {text}; change the number at the end of the URL, or increase the "
+            "server setting 'databases'; on a cluster with Valkey 9 or newer, that setting is called "
+            "'cluster-databases'"
         )
     if "unknown command" in text:
         return Misuse(f"this Redis lacks a command that holdfast needs: {text}")

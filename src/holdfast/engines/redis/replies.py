@@ -1,4 +1,4 @@
-"""Turning the replies of the Lua scripts into the data of `model`."""
+"""Parsing the replies of the Redis Lua scripts into Python objects, such as `ClaimStatus` and `Snapshot`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def same(reply: T) -> T:
 
 
 def ignore(reply: Any) -> None:
-    """Return None: the parser for replies to requests that have no result."""
+    """Discard a Redis reply. Use this function as the reply parser for requests that have no result."""
 
 
 def check_layout(reply: Any) -> Any:
@@ -32,8 +32,8 @@ def check_layout(reply: Any) -> Any:
     In that case, which means that another release of holdfast wrote them, raise `Misuse`.
     """
     if type(reply) is bytes and reply[:2] == b"L ":
-        # The reply is "L " followed by the version of the stored data's format, such as "1" or "1.1". Report only the
-        # part before the dot: the suffix just marks the variant of that format that is used for exclusive locks.
+        # The reply is "L " plus the version of the storage format, such as "L 1" or "L 1.1". The ".1" only marks an
+        # exclusive lock and is not a different version, so leave it out of the error.
         raise other_layout("the data stored in Redis", reply[2:].decode().partition(".")[0], LAYOUT)
     return reply
 
@@ -59,8 +59,8 @@ def parse_renewed(ids: list[str]) -> Callable[[bytes], dict[str, ClaimStatus]]:
     """Return a function that parses Redis's reply to a request that renews the leases ``ids``. The function returns the
     status of each lease by its id.
     """
-    # A lock can be stored in Redis in either of two formats, and each renewal script handles only one. The script
-    # answers "L" for a lease in the other format, and such leases are left out of the result.
+    # Redis stores locks in an older or a newer format, and one renewal request covers only one of them. The reply has
+    # "L" for a lease that is stored in the other format. Leave such leases out of the result.
 
     def parse(reply: bytes) -> dict[str, ClaimStatus]:
         fields = reply.split(b" ")

@@ -1,32 +1,40 @@
-"""The Lua scripts for turnstiles. Each operation is one script call, in O(log n) for n claims.
+"""The Lua scripts that manage the queue of a lock, semaphore, election or group on Redis.
 
-A turnstile has five keys with one hash tag:
+A queue contains the clients that hold the lock and those that wait for it. Each operation is one script call, and takes
+O(log n) time for n clients.
 
-* ``h``: a hash with the layout (``v``), the totals (``s``), and the record of each claim (``c`` and its id).
-* ``a``: the admitted claims, a sorted set by the end of the lease.
-* ``w``: the waiting claims, a sorted set by token.
-* ``e``: the waiting claims again, by the end of the lease.
-* ``t``: the last token, for clients of the first release. `lock_scripts` stores a bound for its tokens there.
+A queue is stored in five keys with the same hash tag. Their names end in these letters:
 
-Claims of a semaphore may come with different capacities, so the record of each has its capacity, too. The one among the
-totals is that of the first waiting claim, or of the last admitted one if none waits: clients of the first release admit
-claims by it, and are refused if they come with another one.
+* ``h``: a hash. The field ``v`` is the version of the storage format. The field ``s`` is a summary of the queue, such
+as its capacity and its number of holders. Each holder or waiter has a record in the field ``c<id>``.
+* ``a``: the holders, as a sorted set ordered by the end of their lease.
+* ``w``: the waiters, as a sorted set ordered by fencing token.
+* ``e``: the waiters again, ordered by the end of their lease.
+* ``t``: the last fencing token, kept for old clients (see below). `lock_scripts` stores an upper
+bound for its tokens here.
 
-Each tombstone has a key of its own (``x``), so that it can expire by itself.
+A released request may leave a key ``x`` behind, called a tombstone, which blocks delayed copies of that request. Each
+tombstone is a separate key, so that it can expire on its own.
 
-Tokens start from the server's clock, and must rise although that clock may be set back. So one more key has the last
-token of all turnstiles of a namespace (on a cluster: of those in one slot), for a day. Clients of the first release
-only know ``t``, and let it outlive the other keys by an hour. That shows that they are in use. Meanwhile this release
-writes ``t`` as well, with a space at its end.
+Fencing tokens come from the server's clock, and must increase even if that clock is set back. One more key therefore
+keeps the last token of the whole namespace for a day. A cluster has one such key per hash slot.
 
-Exclusive locks are stored in another layout (see `lock_scripts`), unless clients of the first release are in use.
+"Old clients" are those that run the first version of holdfast. These rules keep the scripts compatible with them:
+
+* Old clients look for the last token only in ``t``, and keep that key an hour longer than the others. While they are in
+use, this version writes ``t`` too. It appends a space to the value, so a value without a space reveals an old client.
+* Clients of a semaphore may state different capacities, so each record includes its own. Old clients know only the
+capacity in the summary. They grant permits by it, and are refused if they state a different one. The summary has the
+capacity of the first waiter or, if nobody waits, of the latest holder.
+* Exclusive locks normally use the format described in `lock_scripts`. They use the format here
+while old clients are in use.
 
 Keep in mind when changing a script:
 
-* Tokens are formatted by ``%.0f``, since they have 16 digits and Lua's own conversion keeps 14.
-* A server that is out of memory refuses a script whose first write needs memory, but not the later writes. So `LEAVE`
-  and `RENEW`, which must work then, start with a write that needs none, such as HDEL.
-* Messages are published last and by pcall, so that a failure there undoes nothing.
+* Format tokens with ``%.0f``. They have 16 digits, and Lua's default conversion keeps only 14.
+* A server that is out of memory refuses a script if its first write needs memory, but allows any later writes. `LEAVE`
+and `RENEW` must work even then, so they start with a write that needs no memory, such as HDEL.
+* Publish messages last, and with pcall, so that a failure to publish undoes nothing.
 """
 
 from __future__ import annotations
@@ -37,7 +45,11 @@ from ...contract import LAYOUT
 
 
 class Script:
-    """A Lua script for Redis, with the encoded beginnings of the EVALSHA and EVAL commands that run it."""
+    """A Lua script for Redis.
+
+    ``by_sha`` is the encoded EVALSHA command for the script, and ``by_text`` is the encoded EVAL command. Callers
+    append the keys and arguments.
+    """
 
     def __init__(self, *parts: str) -> None:
         lines = "\n".join(part.strip() for part in parts).split("\n")
@@ -268,11 +280,12 @@ local function status(s, id, token, admitted, rank)
 end
 """
 
-# This script adds a client to a lock's queue. Its optional eleventh argument is for sharing a server with
-# holdfast's first release, which stores exclusive locks in an older format. The value 1 means that this client has
-# seen that release in use. 2 means the same for an exclusive lock, which switches to the newer format
-# (`lock_scripts`) once it is free and the first release is no longer in use. 3 means that the user expects clients
-# of the first release at any time.
+# This script adds a client to a lock's queue. The optional ARGV[11] is for compatibility with old clients, which run
+# the first version of holdfast and know only this script's storage format. Its values are:
+#   1: The caller has seen old clients on this server.
+#   2: Like 1, and the lock is exclusive. Once it is free and the old clients are gone, the script tells the caller to
+#      use the newer format of `lock_scripts`.
+#   3: The user has said to expect old clients at any time.
 ENTER = Script(
     LAYOUT_LINE,
     _COMMON,

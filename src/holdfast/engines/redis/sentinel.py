@@ -1,11 +1,12 @@
-"""Links to the primary that Redis Sentinel names.
+"""Finding the current Redis primary through Sentinel, and connecting to it.
 
-Each new connection asks the Sentinels for the primary, one after the other, and begins with those that knew it last. A
-majority of them has to name the same server, since one may not have heard of a failover. The server itself has to
-confirm that it is a primary, and that it has loaded its data.
+For each new connection, the client asks the Sentinels one by one which server is the primary. It starts with the
+Sentinels that knew the answer last time. A single Sentinel may have missed a failover, so a majority must name the same
+server. That server must also confirm that it is a primary and has loaded its data.
 
-A primary that was paused, and replaced meanwhile, does not know that for some seconds. So a Sentinel is asked again
-before an idle connection is used. If no Sentinel answers, it is used all the same: their outage must not end leases.
+A primary can be replaced while it is paused. It then takes some seconds to notice. The client therefore asks a Sentinel
+again before it reuses an idle connection. If no Sentinel answers, the client reuses the connection anyway, because a
+Sentinel outage must not make leases expire.
 """
 
 from __future__ import annotations
@@ -109,8 +110,8 @@ class PrimarySearch:
                 "name of the service"
             )
         raise Unavailable(
-            f"no Sentinel leads to a primary of the Redis service {addresses.service!r} that can be reached; "
-            f"the errors were: {'; '.join(errors)}"
+            f"could not find a reachable primary of the Redis service {addresses.service!r} through any "
+            f"Sentinel; the errors were: {'; '.join(errors)}"
         )
 
     def _check(
@@ -137,8 +138,9 @@ class PrimarySearch:
         return None
 
     def doubt(self) -> None:
-        """Move the Sentinel that is asked first to the end of the list, so that the next search for the Redis primary
-        starts with a different one.
+        """Rotate the list of Sentinels, so that the next search for the Redis primary asks a different Sentinel first.
+
+        Call this when the server that the last search found may no longer be the primary.
         """
         self._sentinels = [*self._sentinels[1:], self._sentinels[0]]
 
@@ -148,8 +150,10 @@ class PrimarySearch:
         return before not in ("", where)
 
     def _ask(self, sentinel: RedisTarget, command: bytes, share: float) -> Generator[ServerQuery, Answer, Any]:
-        """Send a command to a Redis Sentinel, using at most the fraction ``share`` of the remaining time. Return the
-        reply, or an exception object on failure.
+        """Send ``command`` to a Redis Sentinel. Return the reply, or an exception object on failure.
+
+        The search for the primary has an overall deadline. ``share`` is the fraction of the time left
+        that this command may use.
         """
         connection, reply = yield ServerQuery(sentinel, command, 1, share)
         if isinstance(reply, Misuse) and (without_password := without_login(sentinel, reply)):
@@ -158,7 +162,7 @@ class PrimarySearch:
             connection.close()
         if type(reply) is ErrorReply and "unknown command" in reply.text:
             where = sentinel.where
-            return Misuse(f"{where} is no Sentinel: if it is a Redis server of its own, connect to redis://{where}")
+            return Misuse(f"{where} is not a Sentinel: if it is a standalone Redis server, connect to redis://{where}")
         return reply_or_error(reply)
 
 
@@ -231,7 +235,9 @@ class SentinelLink(RedisLink):
 
 
 class AsyncSentinelLink(AsyncRedisLink):
-    """The connections of one client to the primary server of a Sentinel service, shared by all tasks."""
+    """An asyncio client's connections to a Redis primary that is found through Sentinel. All tasks of
+    the event loop share them.
+    """
 
     def __init__(self, addresses: SentinelAddresses, channel_of: Callable[[Turnstile], bytes]) -> None:
         self._addresses = addresses

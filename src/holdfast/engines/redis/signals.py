@@ -1,7 +1,9 @@
-"""Receiving notifications from a Redis server, by a thread that subscribes to channels and connects again when it must.
+"""Receiving Pub/Sub notifications from a Redis server.
 
-In a cluster of Redis 7, the changes of a turnstile are published within one shard only (SPUBLISH). A ``sharded``
-subscriber connects to the node that has the channel's slot, and connects again when the slot has moved.
+A background thread subscribes to the channels, and reconnects when the connection is lost.
+
+In a Redis 7 cluster, changes to a lock's queue are published within one shard only (SPUBLISH). A subscriber with
+``sharded=True`` connects to the node that serves the channel's hash slot. It reconnects if that slot moves.
 """
 
 from __future__ import annotations
@@ -35,18 +37,17 @@ REMEMBERED_SIGNALS = 1024
 class RedisSubscriber:
     """Receives published messages from one Redis server, in a background thread."""
 
-    # `channels` maps each Redis channel to subscribe to onto the lock or group that it reports on, such as
-    # "lock:invoice". The value is '' for the channel that carries messages for this client only. `resync` is called
-    # after each reconnect, because messages may have been missed. `wake` publishes a message that wakes the thread, so
-    # that it subscribes to newly added channels.
-
     def __init__(
         self,
         open_connection: Callable[[float], RedisConnection],
         where: str,
+        # The Redis channels to listen on. Each is mapped to the lock or group that it reports on, such as
+        # "lock:invoice". The client's private channel is mapped to ''.
         channels: dict[bytes, str],
+        # Publishes a message that wakes the background thread, so that it subscribes to newly added channels.
         wake: Callable[[float], None],
         deliver: Deliver,
+        # Called after each reconnect, because messages may have been missed.
         resync: Callable[[], None],
         sharded: bool = False,
     ) -> None:
@@ -228,7 +229,8 @@ def trial_publish(prefix: bytes, channels: dict[bytes, str]) -> bytes:
 
     ``prefix`` is put before the command's name: ``S`` gives the sharded form, SPUBLISH.
     """
-    # A connection with subscriptions cannot publish, so test the right to publish before subscribing.
+    # This empty message only tests whether the Redis user is permitted to publish. Send it before subscribing, because
+    # a subscribed connection cannot publish.
     return pack(prefix + b"PUBLISH", next(iter(channels)), "")
 
 
@@ -242,10 +244,13 @@ def prefix_after_trial(prefix: bytes, reply: Any) -> bytes:
 
 
 def reply_or_moved(reply: Any) -> Any:
-    """Return a Redis reply unchanged, unless it is an error reply such as a cluster's MOVED. In that case return, but
-    do not raise, the matching exception.
+    """Return a Redis reply unchanged or, for any error reply, return the matching exception without raising it.
+
+    A cluster's MOVED error becomes `Unavailable`.
     """
-    # The exception is `Unavailable` if another cluster node is responsible now.
     if type(reply) is ErrorReply and reply.text.startswith("MOVED"):
-        return Unavailable(f"the hash slot moved to another node: {reply.text}")
+        return Unavailable(
+            "the hash slot moved to another node of the Redis cluster while subscribing to notifications "
+            f"({reply.text}); try again"
+        )
     return reply_or_error(reply)

@@ -1,7 +1,7 @@
-"""Which node of a Redis cluster serves which slot, and how requests find their nodes.
+"""Tracking which node of a Redis cluster serves each hash slot, and routing requests to the right node.
 
-`route` and `load_slots` are operations: they yield batches of requests for nodes and are sent the replies. Links for
-threads and for event loops run them.
+`route` and `load_slots` are generators that do no I/O themselves. They yield batches of requests, and the caller sends
+the replies back in. The synchronous client and the asyncio client can therefore share them.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def slot_of_channel(channel: bytes) -> int:
 
 
 def tag_in(slot: int, prefix: bytes) -> bytes:
-    """Return a Redis hash tag that puts a key into a given hash slot."""
+    """Return a Redis hash tag that starts with ``prefix`` and maps to the hash slot ``slot``."""
     return prefix + _letters()[slot ^ crc_hqx(prefix + b"@@@@", 0) % SLOTS]
 
 
@@ -221,9 +221,9 @@ def route(slots: SlotMap, bodies: Sequence[Any]) -> Generator[list[NodeBatch], l
                         # resent, so resend WAIT with it.
                         pending.append(i)
                 elif i in asked and (other := following(bodies[i], reply)) is not None:
-                    # The script refused this call, and `other` is the fallback script call to send instead.
-                    # The node's connection normally sends a fallback by itself, but not after an ASK
-                    # redirection, so queue it here.
+                    # The lock is stored in a different format than this call assumed, and `other` is the call for
+                    # that format. A connection normally sends such a follow-up by itself, but not after an ASK
+                    # redirection. So queue it here.
                     bodies[i], ask_at[i] = other, asked[i]
                     pending.append(i)
                 elif type(reply) is ErrorReply:
@@ -286,7 +286,10 @@ def _explain(body: Any, reply: Any) -> Any:
     In that case, return an `Unavailable` error that explains the problem with the request's hash slot.
     """
     if type(reply) is ErrorReply and reply.text.partition(" ")[0] in ("MOVED", "ASK"):
-        return Unavailable(f"the cluster keeps moving the hash slot of this name: {reply.text}")
+        return Unavailable(
+            f"the cluster keeps moving the hash slot of the requested lock or value ({reply.text}); try again "
+            "once resharding has finished"
+        )
     if type(reply) is Unavailable and isinstance(body, ScriptCall):
         return Unavailable(f"no node of the cluster serves hash slot {slot_of(body)} at present: {reply}")
     return reply

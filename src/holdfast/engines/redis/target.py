@@ -80,7 +80,8 @@ def target_of(client: Any) -> tuple[bool, RedisTarget]:
     pool = getattr(client, "connection_pool", None)
     if pool is None:
         raise Unsupported(
-            f"holdfast takes a redis-py client for one Redis, Sentinel or a cluster, not {type(client).__name__}"
+            "expected a redis-py client for a standalone server, for Sentinel, or for a cluster, not "
+            f"{type(client).__name__}"
         )
     return inspect.iscoroutinefunction(pool.connection_class.connect), _target(pool, client)
 
@@ -108,7 +109,7 @@ def _refuse_misread(url: str) -> None:
     except ValueError:
         return  # No error is needed here, because redis-py itself rejects a URL that cannot be parsed.
     if "#" in rest or (scheme != "unix" and "@" in parts.path):
-        raise Misuse(f"this {scheme}:// URL is not valid, perhaps because of an unescaped character; {_PASSWORD}")
+        raise Misuse(f"this {scheme}:// URL is not valid, perhaps because of an unescaped character; {_ESCAPING_HINT}")
     options = parse_options(parts.query)
     if scheme == "unix":
         form = "unix:///run/redis.sock?db=1"
@@ -126,7 +127,10 @@ def _refuse_misread(url: str) -> None:
     database_of(unquote(parts.path).strip("/"), options.get("db"), f"{scheme}://host:6379/1")
     for name, value in (("host", host), ("port", port), ("username", parts.username), ("password", parts.password)):
         if value and options.get(name, str(value)) not in (str(value), unquote(str(value))):
-            raise Misuse(f"this {scheme}:// URL has two values for its {name}")
+            raise Misuse(
+                f"this {scheme}:// URL has two values for its {name}, one before the '?' and one in the option "
+                f"{name}=; remove one of them"
+            )
 
 
 def database_of(path: str, option: int | str | None, form: str) -> int:
@@ -137,14 +141,14 @@ def database_of(path: str, option: int | str | None, form: str) -> int:
         if text is not None:
             digits = str(text)
             if not (digits.isascii() and digits.isdigit() and len(digits) < 10):
-                raise Misuse(f"the database must be a number, not {shown(text)}; write it as in {form}")
+                raise Misuse(f"in a Redis URL, the database must be a number, not {shown(text)}; write it as in {form}")
             numbers.add(int(digits))
     if len(numbers) > 1:
         raise Misuse(f"this URL names two databases; write one number, as in {form}")
     return numbers.pop() if numbers else 0
 
 
-_PASSWORD = "in a password, the characters / ? # @ : [ ] must be written as %2F %3F %23 %40 %3A %5B %5D"
+_ESCAPING_HINT = "in a password, the characters / ? # @ : [ ] must be written as %2F %3F %23 %40 %3A %5B %5D"
 
 
 def _describe(error: Exception, url: str) -> str:
@@ -152,7 +156,7 @@ def _describe(error: Exception, url: str) -> str:
     try:
         urlsplit(url).port  # noqa: B018
     except ValueError:
-        return f"the host or port is not valid; {_PASSWORD}"
+        return f"the host or port is not valid; {_ESCAPING_HINT}"
     text = str(error)
     if unknown := re.search(r"unexpected keyword argument '(\w+)'", text):
         is_for_tls = unknown[1].startswith("ssl") and not url.startswith(("rediss", "valkeys"))

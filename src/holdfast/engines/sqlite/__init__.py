@@ -1,1 +1,1 @@
-"""The embedded engine: locks and cells in a SQLite file, for the processes of one machine."""
+"""The SQLite backend, which keeps locks and stored values in a file that the processes of one machine share."""

@@ -1,6 +1,11 @@
-"""Cells in the SQLite file: one row for the fence and the version, and one for the value and for each entry.
+"""Reading and writing cells in the SQLite file.
 
-The caller runs these functions in a transaction.
+A cell is a stored value plus a dictionary of entries. Only the holder of a lock may write it.
+
+The table ``cell`` has one row per cell, with its version and its permitted writer. The table ``entry`` has a row for
+the value, and a further row for each dictionary entry.
+
+The caller must run these functions inside a transaction.
 """
 
 from __future__ import annotations
@@ -17,8 +22,10 @@ _ENTRY = "SELECT value FROM entry WHERE cell = ? AND key = ?"
 
 
 def open_cell(db: sqlite3.Connection, name: str, fence: Fence) -> CellReply:
-    """Open a cell (a stored value) for writing, and return a reply with its value. From now on, only the lease that
-    ``fence`` identifies may write to it.
+    """Make a lock holder the only client that may write the stored value ``name``.
+
+    ``fence`` identifies the holder by its lock and fencing token. The result says whether the holder was accepted and,
+    if so, contains the current value.
     """
     # A cell that does not exist yet is created.
     row = db.execute(_CELL, (name,)).fetchone()
@@ -50,11 +57,14 @@ def put(
     value: bytes | None,
     changes: Sequence[Change],
 ) -> CellReply:
-    """Write to a cell (a value that only a lock's holder may write), unless another client has opened or written it
-    since the caller last did.
+    """Write the stored value ``name``, unless another writer has taken over or the value has changed.
+
+    ``fence`` identifies the caller by its lock and fencing token. ``version`` is the version that the caller expects to
+    find. ``op_id`` is a unique id for this write, so that a repeated request is not applied twice.
+
+    ``value`` is the new value, or None to keep the old one. ``changes`` are updates to the dictionary
+    that is stored with the value.
     """
-    # `fence` identifies the lease that entitles the caller to write. `version` is the version that the caller expects
-    # the stored value to have. `op_id` is a unique id for this write, so that a repeated request is not applied twice.
     row = db.execute(_CELL, (name,)).fetchone()
     if row is None:
         return CellReply(False)
@@ -81,8 +91,7 @@ def read(db: sqlite3.Connection, name: str, keys: Sequence[str] | None, with_val
     A cell consists of a main value and any number of key-value entries. ``with_value`` and ``keys``
     select which of these are read.
     """
-    # `keys` names the entries to read, and None means all of them. If `with_value` is False, the
-    # cell's main value is not read.
+    # If `keys` is None, all key-value entries are read.
     row = db.execute(_CELL, (name,)).fetchone()
     if row is None:
         return CellSnapshot()
@@ -104,9 +113,7 @@ def drop(db: sqlite3.Connection, name: str) -> bool:
 
 
 def _change(db: sqlite3.Connection, name: str, change: Change) -> bool:
-    """Apply ``change`` to the key-value entries of the stored value (cell) called ``name``. A change sets,
-    creates or deletes one entry.
-    """
+    """Set, create or delete one key in the stored dictionary ``name``, as ``change`` specifies."""
     # Return False if nothing had to be changed.
     if change.value is None:
         return db.execute("DELETE FROM entry WHERE cell = ? AND key = ?", (name, change.key)).rowcount > 0

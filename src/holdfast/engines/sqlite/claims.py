@@ -1,7 +1,10 @@
-"""The claims of turnstiles in the SQLite file: which expire, which are admitted, and who is notified.
+"""Managing the queues of locks in the SQLite file.
 
-The admitted claims of a turnstile always have the lowest tokens (see `core.turnstile`). So a claim is admitted if its
-token is at most the turnstile's ``frontier``.
+The code here adds and removes clients, expires their leases, grants locks, and decides whom to notify.
+
+Each client gets its fencing token when it joins a queue, and locks are granted in that order (see `core.turnstile`).
+The holders therefore always have the lowest tokens. One number per lock, ``frontier``, separates them from the waiters:
+a client holds the lock if its token is at most that number.
 """
 
 from __future__ import annotations
@@ -39,23 +42,24 @@ FROM claim WHERE turnstile = ? AND token > ? ORDER BY token
 class StoredTurnstile(NamedTuple):
     """The stored state of the queue of a lock."""
 
-    # `capacity` is the lock's number of permits. Clients may specify different numbers, so this is the one given by the
-    # first waiting client or, if none is waiting, by the most recent holder.
+    # The lock's total number of permits. Clients may disagree on it. In that case the first waiter's number applies, or
+    # the newest holder's if nobody waits.
     capacity: int
-    # `announces` is 1 if clients that watch this queue are notified whenever someone joins or
-    # leaves it, and 0 otherwise.
+    # 1 if subscribers are notified whenever a client joins or leaves the lock's queue, and 0 otherwise.
     announces: int
     load: int  # This is how much of the lock's capacity its current holders use: the sum of their weights.
-    frontier: int  # The fencing token of the last client in the queue that was granted the lock.
-    # Every holder whose fencing token is at most this number has been told that other clients are waiting for the lock.
+    frontier: int  # Clients with a fencing token up to `frontier` hold the lock. The others wait.
+    # Holders with a fencing token up to `wanted` have already been told that other clients are waiting. Newer holders
+    # have higher tokens, and have not been told yet.
     wanted: int
 
 
 class ClaimsTransaction:
     """A transaction on the SQLite file that changes the queues of locks."""
 
-    # After the commit, the caller has to send the notifications in `outbox` to other clients. It must also monitor the
-    # processes in `watches`, which are ahead of it in a queue, to notice if they die.
+    # The transaction leaves two tasks for the caller to do after the commit. One is to send the
+    # notifications in `outbox`. The other is to monitor the processes in `watches`: this client is queued
+    # behind them, and must notice if they die.
 
     __slots__ = ("alive", "check_alive", "db", "inbox", "now", "outbox", "prefix", "tokens_us", "watches")
 
@@ -114,9 +118,9 @@ class ClaimsTransaction:
         blocked = False
         for token, weight, claim_id, inbox, size in waiting:
             if resizable:
-                # `size` is the number of permits that this waiting client specified for the semaphore. The first
-                # release of holdfast did not store it. If it is missing, keep the current capacity, but raise it to the
-                # permits requested (`weight`) if necessary, or the client would wait forever.
+                # The waiter wants `weight` permits out of a total of `size`. The first version of holdfast did not
+                # store `size`. Without it, keep the current total, but raise it to `weight` if needed, or the
+                # waiter would never get its turn.
                 capacity = size or max(capacity, weight)
             if load + weight > capacity:
                 blocked = True
@@ -151,11 +155,12 @@ class ClaimsTransaction:
         return address.startswith(_RESIZABLE, len(self.prefix))
 
     def _add_size(self, address: str, stored: StoredTurnstile, token: int, capacity: int) -> StoredTurnstile:
-        """Record that the waiting client with the fencing token ``token`` wants the semaphore ``address`` to have
-        ``capacity`` permits in total.
+        """Record the total number of permits, ``capacity``, that a waiting client wants a semaphore to have.
 
-        If that client is first in line, resize the semaphore now. Return ``stored``, the semaphore's database
-        row, with any such change.
+        ``address`` is the semaphore's name, and ``stored`` is its database row. ``token`` identifies the
+        client's place in the queue.
+
+        If the client is first in line, resize the semaphore now. Return the up-to-date row.
         """
         self.db.execute("INSERT INTO size VALUES (?, ?, ?)", (address, token, capacity))
         if capacity == stored.capacity or self._first_waiting(address, stored) != token:
@@ -209,11 +214,11 @@ class ClaimsTransaction:
         return known
 
     def _other_processes(self, address: str, before: int | None) -> set[str]:
-        """Return the ids of other processes that hold or wait for the lock named ``address``. Only a limited number of
-        entries at the front of the lock's queue are examined.
+        """Return the ids of other processes that hold or wait for the lock named ``address``.
+
+        If ``before`` is given, consider only clients whose fencing token is lower than it. Only a limited number of
+        clients at the front of the queue are examined.
         """
-        # If `before` is given, return only processes that are ahead in the queue, with a fencing
-        # token lower than `before`.
         rows = self.db.execute(
             "SELECT inbox FROM claim WHERE turnstile = ? AND token < ? ORDER BY token LIMIT ?",
             (address, 1 << 62 if before is None else before, CHECKED_AHEAD if before is not None else MAX_EXPIRED),

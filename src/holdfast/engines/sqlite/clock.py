@@ -1,8 +1,10 @@
-"""The clock that all processes of this machine share, and the id of the boot at which it started.
+"""A clock that all processes on this machine share, and an id that changes at every reboot.
 
-The ends of leases are stored as times of this clock. So it has to go on while the machine is suspended, and stored
-times are invalid after a reboot. A container with its own time namespace, which is rare, has another clock, and must
-not share a file with other containers.
+The SQLite backend stores the expiry times of leases as readings of this clock. The clock must therefore keep running
+while the machine is suspended. A reboot resets the clock, and so invalidates all stored times.
+
+A container with its own time namespace has a different clock. Such containers are rare, and must not share a SQLite
+file with other containers.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""One connection to the SQLite file, which all threads of a client share: transactions, waiting, errors and forks.
+"""A SQLite connection that all threads of a client share.
 
-The threads take turns on one connection with a lock. If each had a connection of its own, they would wait for each
-other in SQLite's busy handler, which sleeps.
+This module runs transactions, waits while the file is busy, translates SQLite's errors, and handles forks.
+
+A mutex lets one thread at a time use the connection. With a connection per thread, the threads would instead wait for
+each other in SQLite's busy handler, which sleeps.
 """
 
 from __future__ import annotations
@@ -268,7 +270,10 @@ class SqliteFile:
         if code == sqlite3.SQLITE_TOOBIG:
             return Misuse(f"a value is too large for {self.path}: {error}")
         if code == sqlite3.SQLITE_ERROR:
-            return Misuse(f"{self.path} has tables that this release of holdfast does not know: {error}")
+            return Misuse(
+                f"{self.path} has tables that this release of holdfast does not know ({error}); another version "
+                "of holdfast or another program may have changed the file: use that version, or name another file"
+            )
         if committing:
             return OutcomeUnknown(f"the commit to {self.path} failed, and may or may not have taken effect: {error}")
         return Unavailable(f"{self.path} cannot be used: {error}")

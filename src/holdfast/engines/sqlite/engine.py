@@ -1,7 +1,10 @@
-"""The embedded engine: locks and cells in a SQLite file, for the processes of one machine. It needs no server.
+"""The SQLite backend, which keeps locks and stored values in a file. It serves the processes of one
+machine, and needs no server.
 
-When a process dies, its claims end at once, since the kernel unlocks its lock file. A release wakes the next waiter
-with a datagram.
+When a process dies, its locks are released at once. Each process keeps an operating-system lock on a file of its own,
+and the kernel drops that lock when the process ends.
+
+Releasing a lock wakes the next waiter by sending it a datagram.
 """
 
 from __future__ import annotations
@@ -55,7 +58,8 @@ def default_path() -> Path:
             base = Path(named) if os.path.isabs(named) else _state_folder(Path.home())
     except RuntimeError:
         raise Misuse(
-            "this user has no home folder for the embedded engine's file: name a file with sqlite:///path"
+            "this user has no home folder in which holdfast could keep its default SQLite file: name a file "
+            "with sqlite:///path"
         ) from None
     return base / "holdfast" / "holdfast.db"
 
@@ -72,8 +76,10 @@ def default_url() -> str:
 
 
 def default_scope() -> str:
-    """Describe which processes use the same default SQLite file as this one, and so share its locks. The
-    result is usually ``"machine"``.
+    """Return a label that says how widely the locks in the default SQLite file are shared.
+
+    The label is usually ``"machine"``. If an environment variable moves the file, it is for example
+    ``"machine, processes with this HOME only"``.
     """
     # The file's default location depends on HOME and XDG_STATE_HOME. If this process has set one of them to a
     # non-standard folder, it shares the file only with processes that have the same setting.
@@ -110,9 +116,10 @@ class SqliteEngine:
 
     @classmethod
     def from_url(cls, url: str, namespace: str = "") -> SqliteEngine:
-        """Return the engine for a URL like ``sqlite:///absolute/path``. Without a path, use the default path.
+        """Create a SQLite backend from a URL like ``sqlite:///absolute/path``. Raise `Misuse` if the URL is not valid.
 
-        Raise `Misuse` if the URL is not valid.
+        A bare ``sqlite://`` means ``holdfast/holdfast.db`` in the user's state folder. ``namespace`` keeps this
+        backend's locks apart from those of other namespaces in the same file.
         """
         rest = url.removeprefix("sqlite://")
         if rest == "":

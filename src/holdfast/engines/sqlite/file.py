@@ -1,4 +1,7 @@
-"""Opening the embedded engine's file: checks of its place and owner, and its tables."""
+"""Opening the SQLite file in which holdfast keeps its locks.
+
+This module checks the file's location and owner, and creates the file and its tables if they are missing.
+"""
 
 from __future__ import annotations
 
@@ -112,10 +115,13 @@ def open_file(path: Path) -> sqlite3.Connection:
             shares = mode & stat.S_IWGRP and not mode & stat.S_ISGID
             hint = "; new files in its folder are shared with the group after chmod g+s" if shares else ""
             raise Misuse(f"{path} cannot be written by this user: name another file (sqlite:///path){hint}")
-        # Create the database file here, since SQLite copies its permissions to the write-ahead log files.
+        # Create the file before SQLite does, in order to choose its permissions. SQLite copies them to
+        # its write-ahead log files.
         make_file(path)
     except OSError as error:
-        raise Misuse(f"{path} cannot be made: {error.strerror}; name another file (sqlite:///path)") from error
+        raise Misuse(
+            f"the SQLite file {path} cannot be created: {error.strerror}; name another file (sqlite:///path)"
+        ) from error
     connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
     try:
         if _pragma(connection, "application_id") != APPLICATION_ID:
@@ -243,8 +249,9 @@ def refuse_network(path: Path) -> None:
         kind = "smbfs"
     if kind in NETWORK or (kind.startswith("fuse.") and kind != "fuse.fuse-overlayfs"):
         raise Unsupported(
-            f"{path} is on a file system of type {kind}, which other machines or the host can write to, so "
-            "locks fail there: use a local disk (in a container: a volume, not a folder shared with the host)"
+            f"{path} is on a file system of type {kind}, which may be shared with other machines, and locks "
+            "fail there: use a local disk; in a container, use a volume instead of a folder shared with the "
+            "host"
         )
 
 

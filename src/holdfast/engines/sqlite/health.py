@@ -1,7 +1,7 @@
-"""What `holdfast doctor` reads of the embedded engine's file. It changes nothing, and does not create the file.
+"""Health information about the SQLite backend's database file, for `holdfast doctor`.
 
-The file is read without locking it, so that no other process has to wait. What is only in its write-ahead log is not
-seen that way.
+The file is neither changed nor created. It is read without locking, so that no other process has to wait. Such a read
+does not see changes that are still in SQLite's write-ahead log.
 """
 
 from __future__ import annotations
@@ -52,11 +52,11 @@ def _add_disk(path: Path, says: dict[str, str]) -> None:
 
 
 def _add_contents(path: Path, says: dict[str, str], unread: dict[str, str]) -> None:
-    """Add the size, permissions and format version of a SQLite file to ``says``, the facts for ``holdfast doctor``.
+    """Add a SQLite file's size, permissions and format version to the dict ``says``, for ``holdfast doctor`` to report.
 
-    If the format version cannot be read, the reason is added to ``unread``.
+    If the format version is not available, add the reason to the dict ``unread``. Raises `Misuse` if the file cannot be
+    read or belongs to another program.
     """
-    # Raise `Misuse` if the file cannot be read or belongs to another program.
     found = path.stat()
     says |= {"file": "stands", "mode": f"{stat.S_IMODE(found.st_mode):o}", "bytes": str(found.st_size)}
     log = path.with_name(path.name + "-wal")

@@ -1,4 +1,7 @@
-"""Keys and values of a store's node in a SQLite file. The file has no locks and no cells."""
+"""Key-value storage in a SQLite file, which can take the place of one server of the replicated store.
+
+The file holds only plain keys and values. It supports neither distributed locks nor values that such locks protect.
+"""
 
 from __future__ import annotations
 
@@ -114,9 +117,9 @@ class SqliteKeyValues:
         self._run("DELETE FROM kept WHERE space = ? AND key = ?", space, key)
 
     def scan(self, space: str, cursor: int, limit: int) -> tuple[int, Iterable[tuple[bytes, bytes]]]:
-        """Return the next keys with their values, and the cursor for the next call.
+        """Return a cursor for the next call, and up to ``limit`` keys with their values from the namespace ``space``.
 
-        The cursor of the first call is 0. A returned cursor of 0 means that there are no more keys.
+        Pass 0 as ``cursor`` in the first call. A returned cursor of 0 means that there are no more keys.
         """
         query = "SELECT number, key, value, until_ms FROM kept WHERE space = ? AND number > ? ORDER BY number LIMIT ?"
         rows = self._run(query, space, cursor, limit).fetchall()

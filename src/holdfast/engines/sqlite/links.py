@@ -1,4 +1,4 @@
-"""The links of the embedded engine: one for threads, and one for an event loop."""
+"""A client's connection to the SQLite backend, in two versions: one for threads, and one for asyncio."""
 
 from __future__ import annotations
 
@@ -69,8 +69,9 @@ class SqliteLink:
         self._process.close()
 
     def abandon(self) -> None:
-        """Do nothing. A forked child calls this to drop inherited connections, but the SQLite files and sockets were
-        already closed before the fork.
+        """Do nothing, because the SQLite backend has its own fork handlers that close its files and sockets.
+
+        Other backends use this method to drop the connections that a forked child has inherited.
         """
 
 

@@ -1,8 +1,11 @@
-"""Receives notifications from other processes: on an event loop, in a waiting thread, or in a thread of its own.
+"""Receives notifications about locks from other processes that use the same SQLite file.
 
-A thread that waits for a notification reads the socket itself where possible. Then the notification wakes it directly,
-which is faster than a second wake-up by another thread. While a waiting thread reads, the listener's own thread only
-runs the `ProcessWatcher`, and checks at every tick whether it has to read again.
+The notifications arrive on a socket. An asyncio client reads the socket on its event loop. A blocking client has a
+background thread for that.
+
+Where possible, an application thread that waits for a lock reads the socket itself. That is faster than being woken by
+the background thread. Meanwhile, the background thread periodically checks whether the processes ahead in the lock's
+queue are alive. It also checks whether it must take over the reading again.
 """
 
 from __future__ import annotations
@@ -50,8 +53,8 @@ class SignalListener:
         self._binding = threading.Lock()
         self._paused = False  # This is true while the periodic check that other processes are still alive is paused.
         self._in_a_row = 0
-        # A thread that is waiting for a lock may read the notification socket itself. This identifies that thread, or
-        # is None if there is none. No mutex is needed, because only that thread changes it.
+        # An application thread may read the notification socket itself while it waits for a lock. `_reader` identifies
+        # the thread that does so, or is None. Only the reading thread changes it, so no mutex is needed.
         self._reader: object = None
         self._reader_thread = 0
         self._reader_is_awake = False
@@ -98,7 +101,7 @@ class SignalListener:
             self._resync()
 
     def deliver(self, signal: Signal) -> None:
-        """Pass a notification about a lock to this client."""
+        """Call the callback that was registered with `bind`, passing it the lock notification ``signal``."""
         deliver = self._deliver
         if deliver is not None:
             if signal.kind == model.ADMITTED:
@@ -143,11 +146,11 @@ class SignalListener:
     # notification socket itself.
 
     def begin(self, reader: object) -> bool:
-        """Make the calling thread the one that reads the notification socket, on behalf of
-        all threads of this client.
+        """Make the calling thread the one that reads the notification socket, on behalf of all threads of this client.
+
+        ``reader`` is any object that identifies the caller. Return False if the socket is not open, or if an event loop
+        or another waiting thread is already reading it.
         """
-        # Return False if another thread is already reading the socket. `reader` is an object
-        # that identifies the caller.
         if self._socket is None or self._read_by_loop is not None:
             return False
         # The same thread may call this again, because a signal handler can wait for a lock while the code that it
@@ -199,8 +202,10 @@ class SignalListener:
     # The following methods receive notifications in a dedicated background thread.
 
     def run_in_thread(self, receiver: socket.socket) -> None:
-        """Start a background thread that reads lock notifications from the socket ``receiver``. It leaves the reading
-        to an application thread whenever one reads the socket itself while waiting for a lock.
+        """Start a background thread that reads lock notifications from the socket ``receiver``.
+
+        An application thread may read the socket itself while it waits for a lock. The background thread does
+        not read during that time.
         """
         self._wake, self._start = self._wake_thread, self.run_in_thread
         threading.Thread(target=self._run, args=(receiver,), name="holdfast-signals", daemon=True).start()
@@ -249,7 +254,10 @@ class SignalListener:
     # The following methods receive notifications on an asyncio event loop instead of in a thread.
 
     def run_on(self, loop: asyncio.AbstractEventLoop, receiver: socket.socket) -> bool:
-        """Receive notifications on an event loop. Return False if the event loop does not support that."""
+        """Make the event loop read lock notifications from the socket ``receiver``.
+
+        Return False if this kind of event loop cannot watch sockets (it has no working ``add_reader``).
+        """
         try:
             loop.add_reader(receiver, self._receive_all, receiver)
         except NotImplementedError:
@@ -279,8 +287,9 @@ class SignalListener:
             self._tick_repeatedly()
 
     def _tick_repeatedly(self) -> None:
-        """Check whether the processes that hold the locks this client is waiting for are still alive, and schedule the
-        next such check on the event loop if one is needed.
+        """Check for dead processes in the queues of the locks that this client is waiting for.
+
+        Schedule the next check on the event loop if the client is still waiting.
         """
         self._tick()
         self._paused = True

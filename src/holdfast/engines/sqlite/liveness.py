@@ -1,10 +1,10 @@
-"""Tells whether another process is alive, by a lock file for each process.
+"""Tells whether another process is alive, by means of one lock file per process.
 
-A process locks its file with flock as long as it lives. The kernel releases the lock when the process dies. Process ids
-would be unsafe, because they are reused, and differ between containers.
+A process keeps its file locked with flock as long as it lives. The kernel releases the lock when the process dies.
+Checking process ids would be unsafe, because they are reused, and differ between containers.
 
-The lock belongs to the open file. So a child that was given the file descriptor keeps the lock; a child that was merely
-forked closes the descriptor at once.
+An flock is shared by all copies of the file descriptor. So a child process that is deliberately given the descriptor
+keeps the file locked. After an ordinary fork, a handler in this module closes the child's copy at once.
 """
 
 from __future__ import annotations
@@ -85,8 +85,8 @@ class LivenessLock:
 
     def close(self, *, remove: bool) -> None:
         """Unlock and close the file."""
-        # With `remove`, also delete it. If the file stays, another process notices that this one has ended, and
-        # releases the locks that this one held.
+        # A file that is left behind unlocked tells other processes that this one has ended. They then release the
+        # distributed locks that it still held.
         if self.fd >= 0:
             if remove:
                 self._path.unlink(missing_ok=True)
@@ -95,8 +95,9 @@ class LivenessLock:
 
 
 class _OpenLockFile:
-    """An open descriptor of the file that another process keeps locked while it lives, used to check
-    whether that process is alive.
+    """Another process's lock file, opened in order to check whether that process is alive.
+
+    Each process keeps its own lock file locked until it ends.
     """
 
     # The file descriptor is closed when this object is garbage-collected.
@@ -120,8 +121,10 @@ class LivenessChecks:
         self._opened: dict[str, _OpenLockFile] = {}
 
     def is_alive(self, inbox: str) -> bool:
-        """Return False if the process identified by ``inbox`` is known to have ended, and True otherwise."""
-        # `inbox` is the random id that the process uses in the name of its lock file, not a pid.
+        """Return False if another process is known to have ended, and True otherwise.
+
+        ``inbox`` is the random id that the process uses in the name of its lock file. It is not a pid.
+        """
         opened = self._opened.get(inbox)
         if opened is not None and not _try_lock(opened.fd, shared=True):
             return True

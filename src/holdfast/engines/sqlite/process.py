@@ -1,6 +1,6 @@
-"""One client's use of the SQLite file: its transactions, its lock file, and its notifications.
+"""Manages one client's resources in the SQLite backend: its transactions, its lock file, and its notifications.
 
-Both kinds of link use it.
+The blocking client and the asyncio client both use this code.
 """
 
 from __future__ import annotations
@@ -112,10 +112,11 @@ class SqliteProcess:
         *,
         wait: bool = True,
     ) -> T:
-        """Call ``body`` in a SQLite transaction, and return its result. After the commit, send other clients the
-        notifications about locks that ``body`` has queued.
+        """Call ``body`` in a SQLite transaction, and return its result.
+
+        ``body`` may queue lock notifications for other clients. They are sent through ``signal_socket`` after the
+        commit. If ``signal_socket`` is None, they are not sent.
         """
-        # If `signal_socket` is None, no notifications are sent.
         tx: TurnstileTransaction | None = None
 
         def work(db: sqlite3.Connection) -> T | Misuse:
@@ -162,8 +163,9 @@ class SqliteProcess:
                 self._unwatch_for(inbox, [signal.key for signal in sent if signal.kind == model.CHANGED])
 
     def _after_failure(self, tx: TurnstileTransaction, signal_socket: SignalSocket) -> None:
-        """Tell the clients affected by the transaction ``tx`` to check their locks again. The transaction raised an
-        error, but may have been committed nevertheless.
+        """Tell the clients affected by the failed transaction ``tx`` to check their locks again.
+
+        The transaction may have been committed despite the error. The notifications are sent through ``signal_socket``.
         """
         for inbox, sent in tx.outbox.items():
             self._send(
@@ -185,8 +187,9 @@ class SqliteProcess:
             return True
 
     def _unwatch_for(self, inbox: str, addresses: Iterable[str]) -> None:
-        """Cancel the subscriptions of the client ``inbox`` to the lock queues at ``addresses``,
-        because that client has ended.
+        """Stop notifying a client that has ended about changes to the lock queues ``addresses``.
+
+        ``inbox`` is the id of that client.
         """
         # This cleanup is skipped if the SQLite file is busy.
 
@@ -209,12 +212,14 @@ class SqliteProcess:
         return in_transaction("unwatch", lambda tx: tx.unwatch(turnstile.address, self.inbox))
 
     def opened(self, timeout_s: float) -> SignalSocket:
-        """Return the socket on which this client exchanges lock notifications with other processes, after making sure
-        that the SQLite file is open. The first call creates the socket.
+        """Open the SQLite file if necessary, and return this client's socket for lock notifications.
+
+        Processes that share the file notify each other through such sockets. The first call creates the socket.
+        ``timeout_s`` limits the wait if the file is busy.
         """
         signal_socket = self._socket or self._open(timeout_s)
         if signal_socket is None:
-            raise Unavailable(f"there is no file {self._path}")
+            raise Unavailable(f"there is no file {self._path}: check the path of the SQLite database")
         if not self._folder.is_dir():
             # This transaction creates the file and its folder.
             self.call(in_transaction("listen", lambda tx: None), timeout_s)
@@ -247,8 +252,10 @@ class SqliteProcess:
             return signal_socket
 
     def _move_to_new_file(self, signal_socket: SignalSocket) -> None:
-        """If the SQLite database file was replaced, recreate this client's companion files where they are missing.
-        These are its notification socket, and the lock file that shows other processes that it is alive.
+        """Recreate this client's notification socket and lock file if they were deleted along with the SQLite database.
+
+        Other processes need the lock file to see that this client is alive. Nothing is done unless the database file
+        has been replaced since the last call.
         """
         with self._opening:
             if self._file == self._database.file:

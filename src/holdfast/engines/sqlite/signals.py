@@ -114,7 +114,9 @@ class SignalSocket:
             text = SEPARATOR.join([part for signal in signals[start : start + PER_DATAGRAM] for part in signal])
             try:
                 self._send(inbox, text.encode(errors="surrogateescape"))
-            except BlockingIOError:  # the receiver's queue is full; it notices that and re-reads its locks
+            except BlockingIOError:
+                # The receiver's queue is full, so this datagram is lost. When the receiver finds that many datagrams
+                # have piled up, it checks the state of all its locks.
                 return True
             except OSError as error:
                 if error.errno in _NO_RECEIVER:
@@ -188,18 +190,19 @@ class SignalSocket:
 
 
 def remove(folder: Path, inbox: str) -> None:
-    """Delete from ``folder`` the notification socket of a process that has ended. ``inbox`` is the id after
-    which the socket file is named.
+    """Delete the notification socket of a process that has ended.
+
+    The socket file is in ``folder``. Its name starts with ``inbox``, the id of that process.
     """
     with contextlib.suppress(OSError):
         (folder / (inbox + SUFFIX)).unlink(missing_ok=True)
 
 
 def _short_path(folder: Path, extra: int) -> Path:
-    """Return a path to ``folder`` that leaves room for ``extra`` more bytes within the length
-    limit of a Unix socket address.
+    """Return a path to ``folder`` that is short enough for a Unix socket address.
 
-    This is ``folder`` itself if it is short enough, and otherwise a symlink to it in a temporary directory.
+    ``extra`` is the number of bytes that the caller will append for the socket's file name. If ``folder`` itself is too
+    long, the result is a symlink to it in a temporary directory.
     """
     # `extra` is the length of the socket's file name, which the caller appends to the returned folder.
     if len(os.fsencode(folder)) + extra <= PATH_BYTES:

@@ -1,4 +1,7 @@
-"""The operations on turnstiles in the SQLite file. Each runs in one transaction, which locks the whole file."""
+"""The operations on lock queues in the SQLite backend, such as joining a queue, leaving it, and renewing a lease.
+
+Each operation runs in one transaction, which locks the whole database file.
+"""
 
 from __future__ import annotations
 
@@ -153,8 +156,9 @@ class TurnstileTransaction(ClaimsTransaction):
         self.db.execute("DELETE FROM watch WHERE turnstile = ? AND inbox = ?", (self.prefix + turnstile_address, inbox))
 
     def remove_claims_of(self, inboxes: Iterable[str]) -> None:
-        """Remove the dead processes with the ids ``inboxes`` from all lock queues, which
-        releases the locks that they held.
+        """Remove dead processes from all lock queues, and so release the locks that they held.
+
+        ``inboxes`` contains the client id of each dead process.
         """
         self.db.execute("DELETE FROM tombstone WHERE until <= ?", (self.now,))
         for inbox in inboxes:
@@ -182,13 +186,14 @@ class TurnstileTransaction(ClaimsTransaction):
             (self.now + claim.ttl_s, claim.inbox, address, token),
         )
         if claim.inbox == self.inbox:
-            # The queue entry now belongs to this client, but may have been taken over from another process (`inbox`).
-            # Treat that process as alive, so that the entry is not cleaned up if it has died.
+            # `inbox` is the id of the entry's previous owner, which may be a process that has died. This client has
+            # just taken the entry over. Count the previous owner as alive, so that the clean-up of dead processes
+            # does not delete the entry.
             self.alive[inbox] = True
         if token > stored.frontier:
             stored = self._remove_dead(address, stored, self._other_processes(address, token)) or stored
             if self._is_resizable(address):
-                # A process that runs the first release of holdfast may have left clients waiting although the semaphore
-                # has free permits. `_remove` grants free permits to waiting clients, so call it with nothing to remove.
+                # A process with the oldest version of holdfast may have left clients waiting although the semaphore has
+                # free permits. `_remove` grants free permits to waiting clients, so call it with nothing to remove.
                 stored = self._remove(address, stored, ()) or stored
         return self._status(address, stored, token, claim.id)

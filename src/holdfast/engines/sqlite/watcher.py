@@ -1,4 +1,8 @@
-"""Notices when a process dies that this client's waiting claims depend on, without using the database."""
+"""Detects the death of a process that is ahead of this client in a lock's queue, so that the client
+is not left waiting for it.
+
+The checks do not use the SQLite database.
+"""
 
 from __future__ import annotations
 
@@ -24,13 +28,13 @@ class ProcessWatcher:
     def __init__(self, is_alive: Callable[[str], bool]) -> None:
         self._is_alive = is_alive
         self._expected: dict[Signal, str] = {}
-        # No mutex is needed here: other methods only append to the thread-safe deque `_changes`, and `tick` alone uses
-        # the attributes that follow it.
+        # `expect` and `forget` may run in any thread, so they pass their changes to `tick` through this thread-safe
+        # deque. Only `tick` uses the attributes below it, so they need no mutex.
         self._changes: deque[tuple[str, Signal, Iterable[str] | None]] = deque()
-        # Maps the address of each lock to this client's requests that are waiting for it, oldest first. The inner dict
-        # is an ordered set, which holds for each request the `Signal` (notification) that would wake it.
+        # For each lock address, the notifications that would wake this client's waiting requests, oldest first. The
+        # inner dict serves as an ordered set.
         self._waiting: dict[str, dict[Signal, None]] = {}
-        # For each other process, by its id, this holds the locks for which this client is queued behind that process.
+        # Maps the id of another process to the addresses of the lock queues in which it is ahead of this client.
         self._ahead: dict[str, dict[str, None]] = {}
         self._turns: deque[str] = deque()
 
@@ -42,28 +46,29 @@ class ProcessWatcher:
         return bool(self._expected)
 
     def expect(self, address: str, waiter: Signal, inboxes: Iterable[str]) -> None:
-        """Start to monitor the processes ahead of this client in the queue of the lock ``address``, to
-        notice if one of them dies.
+        """Start to monitor the processes that are ahead of this client in the queue of the lock ``address``.
+
+        ``inboxes`` contains their client ids. ``waiter`` is the notification that wakes this client's lock
+        request if one of them dies.
         """
-        # `inboxes` are the ids of those processes. If one of them dies, this client is woken with
-        # the notification `waiter`.
         self._expected[waiter] = address
         self._changes.append((address, waiter, inboxes))
 
     def forget(self, waiter: Signal) -> None:
-        """Stop watching for the death of the processes ahead of a client in a lock's queue, because
-        the client no longer waits.
+        """Stop monitoring other processes on behalf of a lock request that is no longer waiting.
+
+        ``waiter`` identifies the request. It is the value that was passed to `expect` when the wait began.
         """
-        # `waiter` is the `Signal` that was passed to `expect` when the wait began. Here it only
-        # identifies the lock request.
         address = self._expected.pop(waiter, None)
         if address is not None:
             self._changes.append((address, waiter, None))
 
     def tick(self) -> list[Signal]:
-        """Check whether the next few of the watched processes are still alive; successive calls go through all of them.
+        """Check whether some of the monitored processes are still alive. Successive calls go
+        through all of them in turn.
 
-        Return the notifications to deliver for lock requests that were waiting behind a process that has died.
+        A dead process may be blocking this client in a lock's queue. Return the notifications that wake
+        the blocked lock requests.
         """
         while self._changes:
             self._apply(*self._changes.popleft())
@@ -90,8 +95,10 @@ class ProcessWatcher:
             self._ahead[inbox][address] = None
 
     def _next(self) -> list[str]:
-        """Return the client ids of the next batch of processes to check for liveness, in round-robin order. Processes
-        that this client no longer waits for are dropped.
+        """Return the ids of the processes whose turn it is to be checked for liveness.
+
+        A process is monitored only while it is ahead of this client in a lock's queue. Any other process is
+        removed from the rotation.
         """
         batch: list[str] = []
         for _ in range(min(CHECKS_PER_TICK, len(self._turns))):
@@ -107,9 +114,10 @@ class ProcessWatcher:
         return batch
 
     def _signals_for(self, address: str) -> Iterable[Signal]:
-        """Yield the notifications to deliver after a process that held or waited for the lock ``address`` has died.
+        """Yield the notifications to deliver after a process in the queue of the lock ``address`` has died.
 
-        Every observer of the lock's queue is notified. Of the requests that wait for the lock, only one is woken.
+        Every subscriber to changes of the queue is notified. Of this client's waiting lock requests, only the oldest is
+        woken. It removes the dead process from the queue, which unblocks the others too.
         """
         nudged = False
         for waiter in self._waiting.get(address, {}):

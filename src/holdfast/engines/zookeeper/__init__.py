@@ -1,1 +1,1 @@
-"""ZooKeeper: ephemeral sequential nodes."""
+"""The ZooKeeper backend, which implements locks with ephemeral sequential nodes."""

@@ -1,4 +1,7 @@
-"""The link of a client to ZooKeeper for the tasks of an asyncio event loop. `links` has what both APIs share."""
+"""An asyncio client's connection to ZooKeeper.
+
+The code that it shares with the blocking client is in the module `links`.
+"""
 
 from __future__ import annotations
 

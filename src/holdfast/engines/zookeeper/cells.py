@@ -1,8 +1,11 @@
-"""The operations on cells on ZooKeeper.
+"""Reads and writes cells in ZooKeeper. A cell is a stored value, plus optional key-value entries, that only
+a lock's holder may write.
 
-A cell is a node that contains its header: layout, fence, version, and the id and result of the last put. Below it are a
-node for the value and one for each entry. Every write is one transaction, on the condition that nobody has changed the
-header since it was read.
+Each cell is a znode that contains a header. The header has the format version, the permitted writer with
+its fencing token, the value's version, and the id and result of the last write. The value and each entry
+are stored in child znodes.
+
+Every write is one transaction. It succeeds only if nobody has changed the header since it was read.
 """
 
 from __future__ import annotations
@@ -48,14 +51,13 @@ class CellHeader(NamedTuple):
     writer, the value's version, and the id and result of the last write.
     """
 
-    # A write can change several of the cell's key-value entries. `applied` has one digit for each such change in
-    # the last write: 1 if it took effect, and 0 if not. `node_version` is ZooKeeper's own version number for the
-    # znode that stores this state.
-
     fence: Fence
     version: int
     op_id: str
+    # One write can set or delete several keys. This has a digit for each key of the last write: 1 if the change took
+    # effect, and 0 if not. For example, deleting a key that does not exist gives 0.
     applied: str
+    # This is ZooKeeper's own version number for the znode that stores this header.
     node_version: int
 
     def pack(self) -> bytes:
@@ -65,9 +67,7 @@ class CellHeader(NamedTuple):
 
     @property
     def reply(self) -> CellReply:
-        """The reply to the most recent write of a stored value, reconstructed from the metadata in this object. It is
-        returned again if the client retries that write.
-        """
+        """The reply that the most recent write received. If the client retries that write, it gets this reply again."""
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)
 
@@ -118,11 +118,13 @@ class CellOperations:
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Operation[CellReply]:
-        """Write to a cell (a value that only a lock's holder may write), unless another client has written it or opened
-        it for writing in the meantime.
+        """Write ``value`` and the key-value updates ``changes`` to ``cell``, a stored record that only
+        a lock's holder may write.
 
-        To detect that, the caller's ``fence`` (which holds its fencing token) and ``version`` are compared
-        with those stored in the cell.
+        ``fence`` is the caller's write permission, based on its fencing token. The write is refused if another client
+        has since obtained a newer permission. It is also refused if the stored version is no longer ``version``.
+
+        ``op_id`` is a unique id that makes it safe to retry the write.
         """
         # A request that is repeated with the same `op_id` is executed only once.
         state, base = self.state, self.state.cell_path(cell)
@@ -137,7 +139,8 @@ class CellOperations:
                 return header.reply
             if header is None or header.fence != fence or header.version != version:
                 if not sync:
-                    # This server may lag behind the leader. Only after a sync is its refusal certain.
+                    # The mismatch may only mean that this server lags behind ZooKeeper's leader. Make it catch up with
+                    # a `sync` request, and read again before refusing the write.
                     sync = [state.sync]
                     continue
                 if header is None:
@@ -184,7 +187,11 @@ class CellOperations:
         return steps, applied
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool) -> Operation[CellSnapshot]:
-        """Read a cell (a stored value with entries)."""
+        """Return a consistent snapshot of ``cell``, a stored record that has one main value and any
+        number of key-value entries.
+
+        The main value is included only if ``with_value`` is true.
+        """
         # `keys` selects which of the cell's key-value entries to read. None selects all of them.
         state, base = self.state, self.state.cell_path(cell)
         for _ in range(TRIES):
@@ -251,7 +258,10 @@ class CellOperations:
 
 
 def _changed_too_often(cell: str) -> Unavailable:
-    return Unavailable(f"other clients changed the cell {cell!r} {TRIES} times during one operation: try again")
+    return Unavailable(
+        f"other clients changed the stored value {cell!r} during each of {TRIES} attempts to read or write it: "
+        "try again"
+    )
 
 
 def check_size(path: str, value: bytes | None, changes: Sequence[Change], max_bytes: int) -> None:

@@ -118,8 +118,8 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
 
 class _Client(_client.KazooClient):  # type: ignore[misc]
     def _session_callback(self, state: Any) -> None:
-        # Stop other threads from sending first, because kazoo would never answer a request that is sent after it has
-        # handled this change of session state.
+        # Block all writes to the socket before kazoo handles the change of session state. A request that another thread
+        # sent afterwards would never get a reply.
         self._connection.stop_writing()
         base: Any = super()
         base._session_callback(state)

@@ -1,7 +1,8 @@
 """The connection to one ZooKeeper server, with faster reads and writes than kazoo's.
 
-kazoo wakes a thread for each request, which writes it by itself, and reads each reply in two pieces. Here the thread
-that has the requests writes them, all at once, and a read takes whatever the server has sent.
+kazoo hands each request to its I/O thread, which sends the requests one by one. It also needs two socket reads for
+each reply. Here, the calling thread sends a whole batch of requests itself, in one write. One read takes all the
+replies that have arrived.
 """
 
 from __future__ import annotations
@@ -141,8 +142,9 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
 
     def _post(self, requests: Sequence[tuple[Any, ReplySlot]]) -> bool:
         """Write these requests, or queue them if the socket is busy."""
-        # Return False if a signal handler interrupted this call and wrote its own requests to the socket. The
-        # caller must then try again.
+        # A signal handler can interrupt this call and send requests too, for example to release a lock. The
+        # write prepared here is then out of date. In that case nothing is sent, the result is False, and
+        # the caller must try again.
         lock: Any = self._writing
         try:
             lock.acquire()
@@ -171,8 +173,9 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         write = self._new_write(requests)
         if self._was_interrupted:
             return False
-        # A signal handler that sends its own requests must either be noticed by the check above or see `_write_begun`.
-        # That is guaranteed, because Python runs no handler between these two statements.
+        # A signal handler may send requests at any time, and must not reuse the request ids in `write`. If it runs
+        # before the check above, `write` is discarded. If it runs after the assignment below, it sends `write` first.
+        # Python runs no handler between the check and the assignment.
         self._write_begun = write
         self._finish_write()
         return True
@@ -197,7 +200,8 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         with contextlib.suppress(OSError):
             write.sent.extend(write.sending)
         unsent = write.data[sum(write.sent) :]
-        if self._write_begun is write:  # false if a signal handler has interrupted and completed this write
+        if self._write_begun is write:
+            # If this is false, a signal handler has run in the meantime and has already finished the write.
             self._write_begun, self._unsent, self._xid = None, unsent, write.xid
 
     def stop_writing(self) -> None:

@@ -1,8 +1,12 @@
-"""The ZooKeeper engine.
+"""The ZooKeeper backend for locks and other shared state.
 
-A claim is an ephemeral node, which ZooKeeper deletes when the session of its client ends, and no clock but the leader's
-counts. So a client has one session for each length of leases. They last for as long as the leader last confirmed the
-session, less what it may have heard late. A waiting claim watches the nodes of the claims that keep it waiting.
+Each lock request is an ephemeral znode. A waiting request watches the znodes of the requests that block it.
+
+A znode has no TTL of its own. ZooKeeper deletes it when the client's session ends, and only the clock of ZooKeeper's
+leader decides when that is. A client therefore opens a separate session for each lease TTL that it uses.
+
+A lease is counted from the last time that the leader confirmed the session. It is shorter than the session timeout,
+because the leader may learn of the client's heartbeats with a delay.
 """
 
 from __future__ import annotations
@@ -62,8 +66,8 @@ class ZooKeeperEngine:
     def async_link(self) -> AsyncLink:
         return AsyncZooKeeperLink(self.target, self.namespace)
 
-    # The following methods build requests. The body of each is a function that takes `link`, the client's connections
-    # to ZooKeeper, and returns a generator of ZooKeeper requests.
+    # The following methods do no I/O. Each returns a `Request` that wraps a function to be called later. That function
+    # takes `link`, the client's connection to ZooKeeper, and returns a generator of the messages to send.
 
     def ping(self) -> Request[None]:
         return _request("ping", lambda link: _ping(link.state))

@@ -38,15 +38,19 @@ def refused(error: Exception, target: ZooKeeperTarget, wrote: bool) -> HoldfastE
         return Unavailable(f"the session with {where} has expired; a new one is being opened")
     if isinstance(error, exceptions.NoAuthError):
         return Misuse(
-            f"{where} does not allow this to {target.who}: connect as the user who created these nodes "
+            f"{where} denies {target.who} access to holdfast's znodes: connect as the user who created them "
             "(zookeeper://user:password@…), or choose another namespace="
         )
     if isinstance(error, (exceptions.AuthFailedError, exceptions.SessionClosedRequireSaslError)):
         return Misuse(f"{where} refused the credentials of {target.who}: {kind}")
     if isinstance(error, exceptions.InvalidACLError):
-        return Misuse("acl=creator needs a user: zookeeper://user:password@…")
+        return Misuse(
+            "the URL option acl=creator needs a user: add a login to the URL, as in zookeeper://user:password@…"
+        )
     if isinstance(error, exceptions.UnimplementedError):
-        return Unsupported(f"{where} is too old: holdfast needs ZooKeeper 3.5.3 or newer (container nodes)")
+        return Unsupported(
+            f"{where} is too old: holdfast needs ZooKeeper 3.5.3 or newer, because it uses container nodes"
+        )
     if isinstance(error, exceptions.NotReadOnlyCallError):
         return Unavailable(f"{where} has lost its quorum and accepts no writes")
     return Unavailable(f"{where} refused a request: {kind} {error}")

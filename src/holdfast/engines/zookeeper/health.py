@@ -1,7 +1,8 @@
-"""Facts about the servers of a ZooKeeper ensemble, for `holdfast doctor`.
+"""Collects facts about the servers of a ZooKeeper ensemble, for `holdfast doctor`.
 
-Each server is asked by four-letter words and, as far as these are not allowed, by its admin server. A session is opened
-and closed as any client's. No node is created.
+Each server is queried with ZooKeeper's four-letter commands, such as ``conf`` and ``mntr``. What these do not reveal,
+for example because they are disabled, is read from its HTTP admin server. An ordinary client session is also opened and
+closed. No znode is created.
 """
 
 from __future__ import annotations
@@ -173,11 +174,14 @@ def _ask_admin_server(host: str, facts: dict[str, str], unread: dict[str, str], 
     """Query ZooKeeper's HTTP admin server, and add the settings that only it reports, such
     as forceSync, to ``facts``.
     """
-    # If there is no admin server, the reason is added to `unread`.
+    # If the admin server cannot be queried, record why in `unread`, the dict of settings that could not be read.
     try:
         config = _ask_admin(host, "configuration", timeout_s)
         if str(config.get("client_port", "")) != host.rpartition(":")[2]:
-            raise ValueError("the server on port 8080 is not the admin server of this ZooKeeper server")
+            raise ValueError(
+                "port 8080 is not the admin port of this ZooKeeper server: whatever answers there reports a "
+                "different client port"
+            )
         properties = _ask_admin(host, "system_properties", timeout_s)
     except (OSError, http.client.HTTPException, ValueError, AttributeError) as error:
         unread["forceSync"] = f"only the admin server tells it, which did not answer: {one_line(error)[:200]}"

@@ -1,10 +1,10 @@
-"""The link of a client to ZooKeeper for threads, and the base class that it shares with the link for asyncio.
+"""A blocking client's connection to ZooKeeper, and the base class that it shares with the asyncio version.
 
-All requests of a session go over one connection. Those that are sent together take one write, and their replies one
-wake-up.
+All requests of a session use one socket. A batch of requests is sent in one write, and the caller is
+woken once for all the replies.
 
-ZooKeeper ends all claims of a session together. So a link keeps the claims of the default ``ttl_s`` on its own session,
-and has another link for each other length.
+When a ZooKeeper session expires, all its locks are released together. Each lease TTL therefore needs its own session.
+The main connection serves the default ``ttl_s``, and opens a further connection for every other TTL.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ T = TypeVar("T")
 
 
 class ClaimOperation(NamedTuple):
-    """An operation on a lock's queue in ZooKeeper, together with the fields that select which of the client's
-    ZooKeeper sessions must run it.
+    """An operation on a lock request in ZooKeeper, such as queueing or releasing it.
+
+    A client has one ZooKeeper session for each lease TTL, and the operation must run in the right one. If ``ttl_s`` is
+    given, that is the session for this TTL. Otherwise it is the session that made the request. ``turnstile`` is the
+    lock, and ``claim_id`` is the id of the request.
     """
 
-    # `start` returns a generator that yields the requests to send. The client keeps a separate ZooKeeper session for
-    # each lease TTL, and the other fields select one of these sessions. A non-zero `ttl_s` selects the session for that
-    # TTL. Otherwise the session that created the entry `claim_id` in the lock queue `turnstile` is used.
-
+    # This function takes a connection, and returns a generator of the messages to send to ZooKeeper.
     start: Callable[[Any], Operation[Any]]
     turnstile: Turnstile
     claim_id: str
@@ -85,8 +85,8 @@ class ZooKeeperLinkBase:
         self.cells = CellOperations(self.state)
         self._namespace = namespace
         self._ttl_s = target.ttl_s
-        # All leases of a ZooKeeper session expire together, so each TTL needs its own session. This maps each TTL other
-        # than the default to the connection that has its session.
+        # All leases of a ZooKeeper session expire together, so each TTL needs its own connection and session. This
+        # connection serves the default TTL. The dict holds the connections for the other TTLs.
         self._others: dict[int, Self] = {}
         self._closed = False
 
@@ -201,7 +201,10 @@ class ZooKeeperLink(ZooKeeperLinkBase):
         links = self._by_link(requests)
         if len(links) <= 1:
             return next(iter(links), self)._call_many(requests, timeout_s)
-        results: list[T | Exception] = [Unavailable("no request was sent to ZooKeeper") for _ in requests]
+        results: list[T | Exception] = [
+            Unavailable("no request was sent to ZooKeeper, because the sending thread failed unexpectedly: try again")
+            for _ in requests
+        ]
 
         def call(link: ZooKeeperLink, positions: list[int]) -> None:
             replies = link._call_many([requests[position] for position in positions], timeout_s)
@@ -224,9 +227,9 @@ class ZooKeeperLink(ZooKeeperLinkBase):
     def _call(self, request: Request[T], timeout_s: float) -> T:
         if self.session.is_read_by(threading.current_thread()):
             raise Misuse(
-                "a finalizer (such as __del__) cannot wait for ZooKeeper here, because it is running in the "
-                "thread that reads ZooKeeper's replies: a finalizer may release locks, but must leave "
-                "acquiring them to another thread"
+                "a finalizer (such as __del__) cannot wait for ZooKeeper, because it is running in the "
+                "thread that reads ZooKeeper's replies: release locks in finalizers if you need to, but "
+                "acquire them elsewhere"
             )
         until = monotonic() + timeout_s
         if not self.session.ready.is_set() and (error := self._connect(timeout_s)):

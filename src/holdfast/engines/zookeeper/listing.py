@@ -1,4 +1,4 @@
-"""Listings of the turnstiles on ZooKeeper, and snapshots of their queues."""
+"""Lists the locks, elections and groups that exist in ZooKeeper, and reads who holds or waits for each of them."""
 
 from __future__ import annotations
 
@@ -66,10 +66,11 @@ def list_turnstiles(state: SessionState, prefix: str) -> Operation[Sequence[Turn
 
 
 def list_page(state: SessionState, prefix: str, start: str) -> Operation[Page]:
-    """Return one page of a listing of the locks, elections and groups on ZooKeeper. Only those whose name, or whose
-    full address such as ``lock:invoice``, starts with ``prefix`` are included.
+    """Return one page of a listing of the locks, elections and groups on ZooKeeper.
+
+    ``prefix`` filters them by name or by full address. For example, both ``inv`` and ``lock:inv`` match the lock
+    ``invoice``. ``start`` is '' for the first page, and after that the previous page's ``next`` attribute.
     """
-    # `start` is the pagination cursor. Pass '' for the first page, and after that the previous page's `next` attribute.
     # Use a local variable, because a concurrent call of this function may replace the cached list `state.addresses`.
     addresses = state.addresses
     if not start or not addresses:

@@ -1,12 +1,14 @@
-"""The queue of one turnstile on ZooKeeper, as one listing of its node shows it. No I/O.
+"""Parses the queue of a lock in ZooKeeper from the names of the children of the lock's znode. This module does no I/O.
 
-The names of the node's children say everything that decides who is admitted:
+The names alone decide who holds the lock. There are three kinds:
 
-    1c!CAPACITY!WEIGHT!A!ID!SEQUENCE   a claim, ephemeral; A is 'a' if the turnstile announces its changes, else '-'
-    1x!EXISTED!ID                      a tombstone: the claim was released; EXISTED is 1 if it existed before, else 0
-    1w!SEQUENCE                        a mark: the claims up to this one kept out a client that did not want to wait
+    1c!CAPACITY!WEIGHT!A!ID!SEQUENCE   an ephemeral request for WEIGHT of the lock's CAPACITY permits
+    1x!EXISTED!ID                      a tombstone, which records that the request ID was released
+    1w!SEQUENCE                        a hint to the holders up to SEQUENCE that another client wants the lock
 
-The 1 is the layout. Ids are percent-encoded, so that they contain no '!' or '/'.
+The leading 1 is the format version. A is 'a' if clients can subscribe to changes of the queue, else '-'. EXISTED is 1
+if the request was in the queue when it was released, else 0. A client leaves the hint when it finds the lock taken and
+does not wait. Ids are percent-encoded, so that they contain no '!' or '/'.
 """
 
 from __future__ import annotations
@@ -61,8 +63,10 @@ def tombstone_name(claim_id: str, existed: bool) -> str:
 
 
 def wanted_name(last: QueuedClaim) -> str:
-    """Return the name of a ZooKeeper node which tells the holders of a lock that another client wants it."""
-    # The name contains the sequence number of `last`, the last queue entry among those that hold the lock.
+    """Return the name for a marker znode. The marker tells a lock's holders that another client wants the lock.
+
+    ``last`` is the queue entry of the last of these holders.
+    """
     return f"{_WANTED}{last.sequence}"
 
 
@@ -158,12 +162,14 @@ class ClaimQueue:
         return self.names[name] < self.admitted
 
     def is_wanted(self, name: str) -> bool:
-        """Return whether another client wants the lock that is held by the queue entry ``name``."""
+        """Return whether another client wants the lock. ``name`` is the queue entry of the holder who asks."""
         return self.admitted < len(self) or self.is_marked(self.claim(self.names[name]))
 
     def is_marked(self, claim: QueuedClaim) -> bool:
-        """Return whether ``claim``, an entry in a lock's queue, is marked as having blocked another client. A client
-        leaves such a mark when it tries to acquire the lock without waiting, and fails.
+        """Return whether another client tried to get the lock without waiting, and was blocked by
+        the queue entry ``claim``.
+
+        Such a client does not stay in the queue. It leaves a marker znode instead, which this method looks for.
         """
         return self._marked is not None and _distance(claim.sequence, self._marked) >= 0
 
@@ -174,8 +180,9 @@ class ClaimQueue:
         weights = (int(self._fields[other][2]) for other in range(position - 1, -1, -1))
         steps = rule.blockers(weights, int(self._fields[position][2]), int(self._fields[position][1]))
         if not steps and self.admitted < position:
-            # The semaphore has enough free permits for this entry, but the entry must not overtake an earlier one that
-            # is still waiting. That one waits because its client was configured with a smaller total number of permits.
+            # There are enough free permits for this entry, but it must not overtake an earlier entry that is still
+            # waiting. This happens if clients disagree on the semaphore's size: the earlier client assumes fewer
+            # permits, and sees too few free.
             first = "!".join(self._fields[self.admitted])
             return [first, *self.blockers(first)]
         return ["!".join(self._fields[position - 1 - step]) for step in steps]

@@ -1,4 +1,4 @@
-"""Requests to ZooKeeper that are sent together."""
+"""Sends batches of requests to ZooKeeper and collects the replies. A batch is a pipeline, not a transaction."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class CreateContainer(Create2):  # type: ignore[misc, valid-type]
 
 
 class GetChildren(serialization.GetChildren):  # type: ignore[misc]
-    """A request for the names of a node's children."""
+    """A ZooKeeper request that lists the names of a znode's children."""
 
     # This subclass replaces kazoo's code for decoding the reply with a faster version.
 
@@ -104,7 +104,10 @@ def send(client: Any, requests: Sequence[Any], done: Callable[[list[Any]], None]
 
 
 def step_results(reply: Any) -> list[Any]:
-    """Return the result of each step of a transaction, or a list with the exception if it failed."""
+    """Return the reply to a ZooKeeper transaction as a list, with one result for each step.
+
+    If ``reply`` is an exception for the request as a whole, the list contains only that exception.
+    """
     return reply if isinstance(reply, list) else [reply]  # pyright: ignore[reportUnknownVariableType]
 
 

@@ -1,6 +1,6 @@
-"""The session of one link with ZooKeeper: opens it, keeps it, and sends requests on it.
+"""Opens a client's ZooKeeper session, keeps it alive, and sends requests on it.
 
-Any thread may use it. Replies and events come on the connection's thread.
+Any thread may use the session. Replies and watch events are handled in the connection's I/O thread.
 """
 
 from __future__ import annotations
@@ -28,10 +28,11 @@ CLOSE_S = 2.0
 
 
 class ZooKeeperSession:
-    """A client's session with ZooKeeper."""
+    """A client's session with ZooKeeper. It is opened on first use, and opened again after it was lost.
 
-    # It is opened when it is first used, and again after it was lost. `ready` is an event that is set while requests
-    # can be sent. `on_ready` is called each time that it is set.
+    The event ``ready`` is set while requests can be sent. The callback ``on_ready`` runs each time that the session
+    becomes ready.
+    """
 
     def __init__(self, target: ZooKeeperTarget, namespace: str) -> None:
         self.target = target
@@ -56,7 +57,8 @@ class ZooKeeperSession:
 
     def connect(self, callback: Callable[[], None]) -> None:
         """Open the ZooKeeper session, and call ``callback`` once it is open or cannot be opened."""
-        # While no server can be reached, the callback is not called.
+        # An unreachable server is not a final failure. kazoo keeps trying to connect, and the
+        # callback is not called meanwhile.
         with self._lock:
             if self.closed:
                 raise Misuse("this client is closed")
@@ -140,9 +142,9 @@ class ZooKeeperSession:
             # would stay open as long as the kazoo client exists.
             threading.Thread(target=_end, args=(client,), name="holdfast-zookeeper-close", daemon=True).start()
             self._finish(Misuse(
-                f"ZooKeeper at {self.target.where} grants sessions of {granted_s:g} s at most, and ttl_s="
-                f"{self.target.ttl_s:g} needs {needed_s:g} s: use a ttl_s of {int(ttl_within(granted_s))} or less, "
-                "or raise its maxSessionTimeout"
+                f"ZooKeeper at {self.target.where} allows a session timeout of {granted_s:g} s at most, but "
+f"ttl_s={self.target.ttl_s:g} needs {needed_s:g} s: use a ttl_s of "
+f"{int(ttl_within(granted_s))} or less, or raise maxSessionTimeout on the server"
             ))  # fmt: skip
             return
         self.exchange([Exists(f"{self.state.space}/c", None)], self._on_exists)

@@ -1,6 +1,6 @@
-"""What one link knows of its own claims, and of the nodes on ZooKeeper.
+"""The client-side state of a ZooKeeper session: the client's entries in lock queues, and cached data about znodes.
 
-Any thread may use it. Replies and events come on the connection's thread.
+Any thread may use this state. Replies and watch events are handled in the connection's I/O thread.
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ class OwnClaim:
         self.parent = parent
         self.path = path
         self.token = token
-        # This becomes True once the caller has been told that it is in the lock's queue. From then on, a retry of the
-        # request to join the queue must not delete this entry.
+        # True once `enter` has reported this entry to its caller. Until then, an attempt to get the lock without
+        # waiting deletes the entry if the lock is taken. Afterwards the entry must stay, even if `enter` is repeated.
         self.settled = False
         self.admitted = False
         # Whether this client had to wait for the lock, in which case others may be waiting behind it.
@@ -51,11 +51,11 @@ class OwnClaim:
         self.leaving = False  # whether a request to delete this queue entry has been sent
         # This is true while the lock's queue is being read to find out whether this client has got the lock.
         self.checking = False
-        # This holds the ZooKeeper nodes that this queue entry watches, by name. Several of this client's entries can
-        # share a watch, so each name is mapped to the set of entries that share it.
+        # Maps the name of each znode that is watched for this queue entry to the watch's set of subscribers. Other
+        # entries of this client may subscribe to the same watch.
         self.watched: dict[str, set[OwnClaim]] = {}
-        # `predecessor` names the entry just ahead of this one in the queue, if this client gets the lock as soon as
-        # that entry is deleted. Otherwise it is ''.
+        # The name of the entry directly ahead in the queue, if its release is certain to give this client the lock.
+        # Otherwise this is ''. For example, a writer behind several readers must wait for all of them.
         self.predecessor = ""
 
     @property
@@ -90,7 +90,7 @@ class SessionState:
         self.inbox = secrets.token_hex(8)
         self.lock = threading.RLock()
         self.deliver: Deliver | None = None
-        # A new number for each session of this client, and 0 while there is no session.
+        # This is the id that ZooKeeper assigned to the client's current session, or 0 while there is no session.
         self.session_id = 0
         # This holds the client's own entries in the queues of locks, keyed first by the lock's address
         # and then by the entry's id.
@@ -107,17 +107,17 @@ class SessionState:
         self._tombstones: deque[tuple[float, str]] = deque()
 
     def turnstile_path(self, address: str) -> str:
-        """Return the path of the ZooKeeper node whose children are the entries of a queue."""
+        """Return the path of the znode that holds the queue of the lock ``address``, such as ``lock:invoice``."""
         return f"{self.space}/t/{node_name(address)}"
 
     def cell_path(self, name: str) -> str:
         return f"{self.space}/c/{node_name(name)}"
 
     def checked(self, reply: Any, wrote: bool = True) -> Any:
-        """Return a reply from ZooKeeper if the request succeeded. If it is an error, raise the
-        matching holdfast exception.
+        """Return a reply from ZooKeeper if the request succeeded. Otherwise raise the matching holdfast exception.
+
+        ``wrote`` says whether the request may have changed data. If so, a broken connection raises `OutcomeUnknown`.
         """
-        # `wrote` says whether the request may have changed something.
         if isinstance(reply, exceptions.ThrottledOpError):
             self.on_overload()
         return checked(reply, self.target, wrote)
@@ -198,8 +198,9 @@ class SessionState:
     # The following methods keep track of the ZooKeeper nodes that this client has created.
 
     def knows_parent(self, parent: str) -> bool:
-        """Return whether this client has already seen ``parent``, the ZooKeeper node of a lock's queue, so that it need
-        not be created. Remember the node for later calls.
+        """Add the znode path ``parent`` to the cache of known lock queues, and return whether it was already there.
+
+        If it was, the caller can skip the request that creates the znode.
         """
         if parent in self.parents:
             return True

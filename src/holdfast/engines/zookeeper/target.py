@@ -168,7 +168,10 @@ def _chroot(path: str) -> str:
 def _session_timeout_s(options: dict[str, str]) -> float:
     if "session_timeout_s" in options:
         if "ttl_s" in options:
-            raise Misuse("ttl_s and session_timeout_s determine each other: give only one of them")
+            raise Misuse(
+                "ttl_s and session_timeout_s cannot both be set, because each is computed from the other: give "
+                "only one of them"
+            )
         return _checked_length(_seconds(options, "session_timeout_s"))
     ttl_s = _seconds(options, "ttl_s") if "ttl_s" in options else DEFAULT_TTL_S
     return _checked_length(session_for(ttl_s))
@@ -177,8 +180,8 @@ def _session_timeout_s(options: dict[str, str]) -> float:
 def _checked_length(session_timeout_s: float) -> float:
     if ttl_within(session_timeout_s) < MIN_TTL_S:
         raise Misuse(
-            f"a ZooKeeper session timeout of {session_timeout_s:g} s is too short to keep leases: give "
-            f"{session_for(MIN_TTL_S):g} s or more, which allows a ttl_s of {MIN_TTL_S:g} or more"
+            f"a ZooKeeper session timeout of {session_timeout_s:g} s is too short: use at least "
+            f"{session_for(MIN_TTL_S):g} s, which is needed for the smallest allowed ttl_s of {MIN_TTL_S:g}"
         )
     return session_timeout_s
 

@@ -1,8 +1,10 @@
-"""The operations on turnstiles on ZooKeeper: enter, leave and renew.
+"""The operations on lock queues in ZooKeeper: joining a queue, leaving it, and renewing leases.
 
-A claim is an ephemeral sequential node. So the server orders the claims, and deletes those of a session that has ended.
-ZooKeeper executes the requests of one session in the order in which they were sent. So the request that creates a claim
-and the one that lists the queue are sent together.
+Each queue entry is an ephemeral sequential znode. ZooKeeper therefore puts the entries in order, and deletes
+them when their session ends.
+
+To join a queue, a client creates its entry and then lists the queue. It sends both requests at once to save a round
+trip. That is safe because ZooKeeper executes the requests of a session in order.
 """
 
 from __future__ import annotations
@@ -70,7 +72,11 @@ class TurnstileOperations:
     # The following methods add this client to the queue of a lock.
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Operation[ClaimStatus]:
-        """Join the queue of a lock. Return whether this client is admitted or has to wait."""
+        """Add the lock request ``claim`` to the queue of the lock ``turnstile``, and return the request's status.
+
+        The status says, for example, whether the client now holds the lock or has to wait. With ``nowait``, a new
+        request does not stay in the queue if the lock is taken. Its status is then ``BUSY``.
+        """
         state = self.state
         for _ in range(TRIES):
             own = state.own_claim(turnstile, claim.id)
@@ -186,8 +192,8 @@ class TurnstileOperations:
         own = self.state.adopt(turnstile, queued, parent, self.state.checked(stat))
         if own is None:
             raise Unavailable(
-                f"the queue of {turnstile.address} still has this client's request from an earlier session "
-                "with ZooKeeper: try again when that session has expired"
+                f"this client's request for the lock {turnstile.address} is still queued from an earlier "
+                "session with ZooKeeper: try again when that session has expired"
             )
         return own
 
@@ -195,8 +201,8 @@ class TurnstileOperations:
         """Tell the current holders of a lock that this client wants it. ``parent`` is the lock's path in ZooKeeper, and
         ``queue`` lists its holders and waiters.
         """
-        # Holders normally notice a waiting client by its entry in the lock's queue. A client that only tries the lock,
-        # without waiting, has no such entry, so it creates a separate znode for the holders to see.
+        # Holders normally learn that their lock is wanted when a waiter appears in its queue. A client that does not
+        # wait leaves no entry there. So it creates a marker znode that means "someone wanted this lock".
         admitted = queue.admitted
         if admitted and not queue.is_marked(last := queue.claim(admitted - 1)):
             (reply,) = yield [Create2(f"{parent}/{wanted_name(last)}", b"", self.state.target.acl, EPHEMERAL)]
@@ -211,10 +217,11 @@ class TurnstileOperations:
     # The following methods remove a client from the queue of a lock.
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Operation[bool]:
-        """Release the lock ``turnstile`` or stop waiting for it, by deleting the queue entry ``claim_id``. Return
-        whether the entry existed.
+        """Release a lock or stop waiting for it, by deleting an entry from its queue. Return whether the entry existed.
+
+        ``turnstile`` is the lock, and ``claim_id`` is the id of the entry. If ``tombstone`` is true, the deletion is
+        recorded in ZooKeeper, so that a delayed request cannot add the entry again.
         """
-        # With `tombstone`, ZooKeeper remembers that the client has left, so that a delayed request cannot add it again.
         state, parent = self.state, self.state.turnstile_path(turnstile.address)
         own = state.own_claim(turnstile, claim_id)
         # `own.leaving` means that an earlier request to delete this queue entry was sent but not answered. That request
@@ -228,8 +235,8 @@ class TurnstileOperations:
                 return earlier
             queued = queue.find(claim_id)
             if queued is not None and own is None and not tombstone:
-                # The entry belongs to another client, so this is an eviction. Delete it without leaving a tombstone (a
-                # record of a release), which would make the evicted client think that it had released the lock itself.
+                # The entry belongs to another client, which is being evicted. Do not record this as a release with a
+                # tombstone node. The evicted client would then think that it had released the lock itself.
                 (reply,) = yield [Delete(f"{parent}/{queued.name}", -1)]
                 if isinstance(reply, NoNodeError):
                     continue
@@ -243,7 +250,8 @@ class TurnstileOperations:
                 state.unanswered.discard((turnstile.address, claim_id))
                 return existed
         raise Unavailable(
-            f"other clients changed {turnstile.address} {TRIES} times during one attempt to leave its queue: try again"
+            f"could not release or stop waiting for {turnstile.address}, because other clients changed its "
+            f"queue during each of {TRIES} attempts: try again"
         )
 
     def _delete(self, own: OwnClaim) -> Operation[bool]:
@@ -270,14 +278,17 @@ class TurnstileOperations:
         return Transaction([SetData(own.path, b"", -1), delete])
 
     def _add_tombstone(self, parent: str, claim_id: str, queued: QueuedClaim | None, existed: bool) -> Operation[bool]:
-        """Create a tombstone: a ZooKeeper node that records that the lock request ``claim_id`` has ended.
+        """Create a tombstone: a znode that records that the lock request ``claim_id`` has ended.
 
-        If ``queued``, the request's entry in the lock's queue, is given, delete it in the same transaction.
+        ``parent`` is the path of the lock's queue. ``queued`` is the request's entry in that queue, or None. The entry
+        is deleted in the same transaction. ``existed`` says whether the request was in the queue, and is stored in the
+        tombstone.
+
+        Return False if the transaction failed because other clients changed the queue meanwhile.
         """
-        # Return False if the ZooKeeper transaction failed because other clients changed the queue meanwhile.
         state = self.state
-        # The tombstone stops a delayed request from recreating the queue entry. It can be an ephemeral node, because
-        # this session's requests have no effect once the session has ended.
+        # The tombstone node records that the lock request has ended, so that a delayed message cannot queue it again.
+        # It may vanish with this session, because ZooKeeper ignores the messages of a session that has ended.
         tombstone = f"{parent}/{tombstone_name(claim_id, existed)}"
         steps: list[Any] = [Create(tombstone, b"", state.target.acl, EPHEMERAL)]
         if queued is not None:

@@ -1,8 +1,10 @@
-"""Signals on ZooKeeper: a claim is admitted, wanted or gone, or an announcing turnstile has changed.
+"""Turns ZooKeeper's watch events into notifications for a client.
 
-All of this runs on the connection's thread, which must never wait. A watch of ZooKeeper reports one event and then
-ends. A waiting claim watches its own node and those of the claims that keep it waiting, so that a release wakes nobody
-in vain.
+The client is notified when it gets a lock, when another client wants that lock, and when its own entry in the lock's
+queue disappears. It can also subscribe to all changes of a queue.
+
+All of this code runs in the connection's I/O thread, which must never block. A ZooKeeper watch fires only once. A
+waiting client watches only its own znode and those that block it, so a release wakes nobody needlessly.
 """
 
 from __future__ import annotations
@@ -23,13 +25,11 @@ from .state import Operation, OwnClaim
 class NodeWatch:
     """A watch on a ZooKeeper node."""
 
-    # `claims` holds this client's entries in lock queues whose status has to be checked when
-    # the watched node is deleted.
-
     __slots__ = ("_on_event", "claims", "path")
 
     def __init__(self, path: str, on_event: Callable[[NodeWatch, Any], None]) -> None:
         self.path = path
+        # When the watched znode is deleted, each of these lock requests must be checked: it may now have the lock.
         self.claims: set[OwnClaim] = set()
         self._on_event = on_event
 
@@ -49,7 +49,8 @@ class ClaimWatcher:
         self.resync: Callable[[], None] = lambda: None
         self._session = session
         self._state = session.state
-        self._turnstiles: dict[str, Turnstile] = {}  # the queues that are watched for changes, by address
+        # The locks and groups whose queue changes this client has subscribed to, by address.
+        self._turnstiles: dict[str, Turnstile] = {}
         # kazoo keeps every distinct watch callback in memory, so create only one for each watched group
         # of processes, and reuse it.
         self._children_callbacks: dict[str, Any] = {}
@@ -59,10 +60,11 @@ class ClaimWatcher:
     # The following methods watch the queues in which this client is waiting for a lock.
 
     def watch_waiting(self, own: OwnClaim, queue: ClaimQueue) -> None:
-        """Set the ZooKeeper watches for ``own``, this client's waiting entry in a lock's ``queue``. Both that entry and
-        the entries that block it are watched.
+        """Set the ZooKeeper watches that tell this client when its wait for a lock is over.
+
+        ``own`` is the client's entry in the lock's ``queue``. The entries that block it are watched to learn when it
+        gets the lock. ``own`` is watched too, in case someone deletes it.
         """
-        # The client is notified when it gets the lock, or when its entry was deleted.
         own.waited = True
         own.predecessor = queue.predecessor(own.name)
         # Watch this client's own ZooKeeper node, too. Otherwise the client would not notice if that node was deleted,
@@ -198,7 +200,9 @@ class ClaimWatcher:
                 self._on_wanted(own)
 
     def watch(self, turnstile: Turnstile) -> Operation[None]:
-        """Notify this client from now on whenever a client joins or leaves the queue ``turnstile``."""
+        """Subscribe to changes of the lock or group ``turnstile``. A notification follows whenever anyone
+        joins or leaves its queue.
+        """
         replies = yield self._watch_requests(turnstile)
         if not isinstance(replies[0], NodeExistsError):
             self._state.checked(replies[0])
@@ -209,7 +213,10 @@ class ClaimWatcher:
         self._turnstiles.pop(turnstile.address, None)
 
     def _watch_requests(self, turnstile: Turnstile) -> list[Any]:
-        """Return the requests that start to watch a queue. They create its ZooKeeper node if it is missing."""
+        """Return the ZooKeeper requests that set a watch on the queue of the lock or group ``turnstile``.
+
+        The first request creates the queue's znode if it is missing.
+        """
         self._turnstiles[turnstile.address] = turnstile
         path = self._state.turnstile_path(turnstile.address)
         return [

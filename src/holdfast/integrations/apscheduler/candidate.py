@@ -1,4 +1,7 @@
-"""The part of a scheduler that takes part in the election, in a thread of its own."""
+"""Leader election among several APScheduler schedulers, to decide which of them runs the jobs.
+
+Each scheduler campaigns in a background thread.
+"""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 
@@ -66,7 +69,7 @@ class SchedulerCandidate:
         """For how long due jobs may have been overlooked, or kept back by an error."""
         self._is_stored = False
         """Whether the engine has the last runs of all jobs in memory."""
-        self._looks_at = 0.0
+        self._next_check_at = 0.0
         """When the scheduler will look for due jobs by itself, in seconds since 1970."""
         self._request: HandOverRequest | None = None
         """A request that another scheduler should lead."""
@@ -86,16 +89,18 @@ class SchedulerCandidate:
         leads = self.leads
         self._closing = True
         self._news.set()
-        if leads:  # wait for the resignation, so that another scheduler takes over at once even if this program exits
+        if leads:
+            # Wait for the election thread to give up the leadership. Another scheduler can then take over at once, even
+            # if this program exits next.
             self._thread.join(RESIGN_S)
 
     def note_change(self) -> None:
         """Wake the election thread, because the APScheduler scheduler was paused or resumed, or has a new job store."""
         self._news.set()
 
-    def note_next_look(self, wait_s: float | None, failed: bool) -> None:
-        """Record that the scheduler will next check for due jobs in ``wait_s`` seconds, or only when
-        it is woken if that is None.
+    def note_next_check(self, wait_s: float | None, failed: bool) -> None:
+        """Record that the scheduler will next check for due jobs in ``wait_s`` seconds. None means that
+        it sleeps until it is woken.
 
         ``failed`` means that the scheduler could not start all due jobs this time, so the next ones may be late.
         """
@@ -103,9 +108,9 @@ class SchedulerCandidate:
         if not failed:
             # This scheduler has caught up on the jobs that became due while no scheduler was the leader.
             self._gap_s = 0.0
-        # `_looks_at` is when the scheduler will next check for due jobs. Set it 0.1 s early, because the scheduler
-        # always wakes up slightly after the next job is due.
-        self._looks_at = float("inf") if wait_s is None else wall() + wait_s - 0.1
+        # A job that is due before `_next_check_at` is taken to be new, and wakes the scheduler early. Subtract 0.1 s, so
+        # that the job for which the scheduler is already waiting does not count as new.
+        self._next_check_at = float("inf") if wait_s is None else wall() + wait_s - 0.1
 
     def note_run(self, job: Any, run_time: datetime) -> None:
         """Record that ``job``, a job from an in-memory job store, ran at ``run_time``. The time is later saved, so that
@@ -118,9 +123,11 @@ class SchedulerCandidate:
     def allowed_delay_s(self, run_time: datetime, private: bool) -> float:
         """Return the number of seconds to add to a job's misfire grace time for the run that was due at ``run_time``.
 
-        The extra time covers the period in which no scheduler was the leader, or the leader did not know of the job.
-        Without it, APScheduler would skip the run as missed, although a scheduler was running. ``private`` says whether
-        the job exists only in this scheduler's memory.
+        A run can be late because of a change of leader, or because the leader learned of the job too late. Without the
+        extra time, APScheduler would skip such a run as missed.
+
+        ``private`` means that the job is in an in-memory job store. After a change of leader, such a job gets at
+        least twice the lease's TTL.
         """
         if run_time.timestamp() >= self._leads_since:
             return self._delay_s
@@ -138,10 +145,12 @@ class SchedulerCandidate:
         if due is not None:
             job.modify(next_run_time=due)
         elif job.next_run_time <= now:
-            # An earlier leader has already done this job's last run, so remove the job. The check above spares a job
-            # whose next run is in the future, because that is a new job that reuses an old id.
+            # The job has no runs left, because an earlier leader did the final one. If its next run were in the future,
+            # it would be a new job that reuses an old id, and would have to stay.
             log.info(
-                "the job %s has run on another machine and has no further runs scheduled, so it is removed", job.id
+                "removing the job %s from this scheduler, because its final run has already happened on "
+                "another machine",
+                job.id,
             )
             job.remove()
 
@@ -167,11 +176,11 @@ class SchedulerCandidate:
                 self._busy_at = monotonic()
             except Misuse as wrong:
                 if threading.main_thread().is_alive():
-                    # Warn only while the main thread is running. After that, the error just means that the program
+                    # Do not warn if the main thread has ended. In that case, the error only means that the program
                     # closed its client on exit.
                     log.warning(
-                        "this scheduler runs no more jobs, because an error has ended its part in the leader "
-                        "election: %s",
+                        "this scheduler runs no more jobs, because it had to leave the leader election after "
+                        "an error: %s",
                         wrong,
                     )
                 return
@@ -203,9 +212,8 @@ class SchedulerCandidate:
         ttl_s = leadership.remaining_s
         now = monotonic()
         self._gap_s = min(now - self._waits_since, now - self._busy_at + ttl_s)
-        # In-memory jobs resume their schedules from the last run times that the previous leader stored. A
-        # run may therefore have been due since before this process started, so let it start late by at
-        # least twice the lease's TTL.
+        # Jobs in an in-memory job store continue the previous leader's schedule. One of their runs may have become due
+        # before this process even started. So extend their misfire grace time by at least twice the lease's TTL.
         self._private_gap_s = max(self._gap_s, 2 * ttl_s)
         self._leads_since = wall()
         self._is_stored = False
@@ -227,10 +235,10 @@ class SchedulerCandidate:
         self._finish_jobs(leadership, cell)
 
     def _finish_jobs(self, leadership: Leadership, cell: OpenCell) -> None:
-        """Stop starting scheduled jobs, and save when each last ran so that the next leader can continue the schedule.
-        ``cell`` is the shared record in which these times are saved.
+        """Stop starting scheduled jobs, and save the times of their latest runs for the next leader.
 
-        If this scheduler was asked to hand over its leadership, also wait until its running jobs have ended.
+        The times are saved in ``cell``, a record on the server. If this scheduler was asked to hand over its
+        leadership, also wait until its running jobs have ended.
         """
         # APScheduler holds `_jobstores_lock` while it starts due jobs and saves them. Take the lock, so that any such
         # work is finished before this scheduler stops acting as the leader.
@@ -257,21 +265,20 @@ class SchedulerCandidate:
             self._wait(left_s)
 
     def _store_last_runs(self, cell: OpenCell) -> None:
-        """Save the last run times of the jobs in in-memory job stores to ``cell``, where the
-        next leader will find them.
+        """Save the time of each in-memory job's latest run, so that the next leader can continue the schedule.
 
-        If the write fails while this scheduler still leads, log a warning and clear ``_is_stored``,
-        so that it is retried later.
+        ``cell`` is the record on the server that holds these times. If the write fails while this scheduler is still
+        the leader, log a warning and arrange for a later retry.
         """
-        # Mark the run times as saved before collecting them, not after. A job that runs in the meantime then clears the
-        # flag again, which triggers another save.
+        # Set the flag before saving, not after. If a job runs during the save, it clears the flag again, and
+        # that triggers another save.
         self._is_stored = True
         record = b"{}"
         if self._stores(private=True):
             present = {job.id for job in self._private_jobs()}
             if self._scheduler.state != base.STATE_STOPPED:
-                # Shutting down the scheduler removes all jobs from memory, so update the remembered job ids only if
-                # it has not been shut down.
+                # A scheduler that has been shut down has lost its in-memory jobs. In that case, `_present` keeps the
+                # job ids from before the shutdown.
                 self._present = present
             record = self._last_runs.dump(self._present, self._client.capabilities.max_value_bytes)
         try:
@@ -280,8 +287,11 @@ class SchedulerCandidate:
         except (LeaseLost, StaleToken):
             raise
         except HoldfastError as trouble:
-            # This error is not fatal: the scheduler keeps running jobs as long as it holds the leader's lease.
-            log.warning("could not store when the scheduler's in-memory jobs ran last; trying again soon: %s", trouble)
+            # A failed write is not fatal. This scheduler is still the leader, so it keeps running jobs
+            # and retries the write later.
+            log.warning(
+                "could not store the last run times of the scheduler's in-memory jobs; trying again soon: %s", trouble
+            )
             self._is_stored = False
 
     def _stores(self, private: bool) -> list[Any]:
@@ -292,8 +302,9 @@ class SchedulerCandidate:
             return [job for store in self._stores(private=True) for job in store.get_all_jobs()]
 
     def _find_new_jobs(self) -> None:
-        """Wake the scheduler if another process has added a job to a shared job store that is due before
-        the scheduler's next wake-up.
+        """Check the shared job stores for jobs that other processes have added.
+
+        If one of these jobs is due before the scheduler's next planned wake-up, wake the scheduler now.
         """
         if not self._scheduler._jobstores_lock.acquire(blocking=False):
             return  # The lock on the job stores is busy, so the scheduler is already checking them for due jobs.
@@ -301,7 +312,7 @@ class SchedulerCandidate:
         try:
             for store in self._stores(private=False):
                 due = store.get_next_run_time()
-                if due is not None and due.timestamp() < self._looks_at:
+                if due is not None and due.timestamp() < self._next_check_at:
                     self._delay_s = self._look_s
                     self._scheduler.wakeup()
         except Exception as trouble:

@@ -1,7 +1,7 @@
-"""The job stores as the leader sees them while it starts due jobs.
+"""Wrappers for APScheduler's job stores that check each due job again just before it starts.
 
-APScheduler reads all due jobs at once, and then starts and stores them one by one. With many jobs that takes seconds,
-in which the scheduler may stop leading, and other processes may change the jobs.
+APScheduler reads all due jobs at once, and then starts them one by one. With many jobs, that takes seconds. Meanwhile,
+this scheduler may lose the leadership, or another process may change a job.
 """
 
 from __future__ import annotations

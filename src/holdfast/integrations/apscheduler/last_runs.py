@@ -1,4 +1,7 @@
-"""When the jobs that each process has in its memory ran last, as one leader leaves it to the next."""
+"""Keeps track of the latest run of each APScheduler job in an in-memory job store.
+
+The leading scheduler saves these times on the server. The next leader loads them and continues the schedule from there.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ RANDOM_ID = re.compile("[0-9a-f]{12}4[0-9a-f]{19}")
 
 
 class LastRuns:
-    """The times at which jobs were last due, by job id, in seconds since 1970."""
+    """The scheduled time of each job's most recent run, as a Unix timestamp by job id."""
 
     def __init__(self) -> None:
         self._all: dict[str, float] = {}
@@ -34,15 +37,15 @@ class LastRuns:
         a job's time is already known, keep the later of the two.
         """
         for job_id, at in json.loads(stored or b"{}").items():
-            # Keep the later time, because this process may have run the job more recently and failed to store that.
+            # Use the loaded time only if it is later than the one already known. This process may have run the job more
+            # recently without managing to save the time.
             if at > self._all.get(job_id, 0.0):
                 self._all[job_id] = self._elsewhere[job_id] = at
 
     def take(self, job_id: str) -> float | None:
-        """Return the time at which another process last ran the job ``job_id``, so that the
-        local schedule can catch up.
+        """Return the time at which another process last ran the job ``job_id``, and remove it from the pending updates.
 
-        Each such time is returned only once. Returns None if there is none to report.
+        The caller computes the job's next run from that time. Return None if no update is pending for the job.
         """
         return self._elsewhere.pop(job_id, None)
 

@@ -1,4 +1,8 @@
-"""Runs of jobs that are late because no process led, or because the leader had not heard of the job yet."""
+"""Extends the misfire grace time of APScheduler jobs, so that delays caused by leader
+election do not make it skip runs.
+
+A run can be late because no scheduler was the leader, or because the leader did not know of the job yet.
+"""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false, reportUnknownArgumentType=false
 
@@ -16,8 +20,8 @@ class TolerantExecutor:
     """A wrapper around an APScheduler executor that lets a job start later than its ``misfire_grace_time`` allows, for
     example after a change of leader.
 
-    ``allowed_delay_s`` returns how many extra seconds a run may be late. ``on_submit`` is called with the job and its
-    run times before the job is started. If it returns False, the job is not started.
+    It takes two callbacks. ``allowed_delay_s(job, run_time)`` returns how many extra seconds a run may be late.
+    ``on_submit(job, run_times)`` is called before the job starts, and can return False to prevent that.
     """
 
     def __init__(

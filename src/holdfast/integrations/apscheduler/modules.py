@@ -7,7 +7,8 @@ from typing import Any
 
 from ...errors import Unsupported
 
-try:  # APScheduler has no type annotations
+try:
+    # APScheduler has no type annotations. `import_module` lets type checkers treat its modules as `Any`.
     base: Any = import_module("apscheduler.schedulers.base")
     events: Any = import_module("apscheduler.events")
     jobstores: Any = import_module("apscheduler.jobstores.base")

@@ -1,4 +1,6 @@
-"""The mixin that makes a scheduler of APScheduler run its jobs only while it leads."""
+"""A mixin for APScheduler's schedulers. The schedulers of several processes elect a leader, and
+only the leader runs the jobs.
+"""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false, reportUnknownArgumentType=false
 
@@ -31,14 +33,17 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
 
         class Scheduler(LeaderOnly, BackgroundScheduler): ...
 
-        scheduler = Scheduler(hf, "jobs", timezone="UTC")
+        scheduler = Scheduler(holdfast.connect(url), "jobs", timezone="UTC")
 
-    ``client`` is a blocking client, and ``name`` the name of the election. If the leader dies, another scheduler takes
-    over after at most ``ttl_s`` seconds (15 by default, or the engine's session timeout).
+    ``client`` is a blocking holdfast client, and ``name`` is the name of the election.
 
-    Jobs in a job store that all processes share run as with a single scheduler, whichever process adds or changes them.
-    Jobs in memory, APScheduler's default, have to be the same in all processes, with the same ``id``. The times at
-    which they last ran are stored on the engine, so that the next leader continues from there.
+    If the leader dies, another scheduler takes over within ``ttl_s`` seconds. The default is 15. On a backend with
+    sessions, such as ZooKeeper, the default follows from the session timeout instead.
+
+    With a shared job store, everything works as with a single scheduler. Any process may add or change jobs.
+
+    With APScheduler's default in-memory job store, all processes must add the same jobs, with the same ``id``. Their
+    last run times are saved on the server, so that the next leader continues from there.
     """
 
     def __init__(self, client: Client, name: str, *config: Any, ttl_s: float | None = None, **options: Any) -> None:
@@ -62,8 +67,9 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
 
     def remove_job(self, job_id: str, jobstore: str | None = None) -> None:
         if jobstore is not None and self._is_processing() and self.state == base.STATE_STOPPED:
-            # The scheduler began to shut down after it started the job's final run. Remove the job from its store
-            # directly, because APScheduler would now leave it there for the next leader.
+            # The job has just had its final run, but the scheduler has been stopped meanwhile. A stopped
+            # APScheduler does not remove jobs from job stores, so do that here. Otherwise the next scheduler to be
+            # elected would find the job.
             self._jobstores[jobstore].remove_job(job_id)
         else:
             super().remove_job(job_id, jobstore)
@@ -94,16 +100,18 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
             # running any jobs. So catch them all.
             if isinstance(trouble, jobstores.JobLookupError) and self._not_stored is None:
                 log.info(
-                    "another process removed a job from the job store while this scheduler was starting it: %s", trouble
+                    "a job was removed by another process just as this scheduler was starting that job: %s", trouble
                 )
                 wait_s = 0.0
             else:
-                log.exception("a job store failed; this scheduler tries again in %g s", RETRY_S)
+                log.exception(
+                    "could not read or update the due jobs in a job store; this scheduler tries again in %g s", RETRY_S
+                )
                 wait_s = RETRY_S
             self._not_stored = self._last_run
         finally:
             self._processing_thread = 0
-        candidate.note_next_look(wait_s, failed=self._not_stored is not None)
+        candidate.note_next_check(wait_s, failed=self._not_stored is not None)
         return wait_s
 
     def _lookup_executor(self, alias: str) -> Any:
@@ -131,11 +139,12 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         super()._real_add_job(job, jobstore_alias, replace_existing)
 
     def _keep_next_run_time(self, job: Any, jobstore: Any) -> None:
-        """Give ``job`` the next run time that is already saved for it in the shared ``jobstore``, if
-        another scheduler is the leader.
+        """Keep the saved next run time of a job that this process adds again at start-up.
 
-        This is for jobs that are added before the scheduler starts and replace a saved job. Otherwise every process
-        that starts would reset the next run time, and so postpone the job for all schedulers.
+        Each process typically adds the same ``job`` to the shared ``jobstore``, replacing the saved one. APScheduler
+        would compute a new next run time each time, and so postpone the job for all schedulers.
+
+        The saved time is kept only if the trigger is unchanged and another scheduler is the leader.
         """
         if jobstore is None or is_private(jobstore):
             return
@@ -149,7 +158,9 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
                 self._another_leads = self._election.leader() is not None
             except HoldfastError as trouble:
                 log.warning(
-                    "cannot find out whether another scheduler runs the jobs, so assuming that one does: %s", trouble
+                    "cannot find out whether another scheduler runs the jobs; to be safe, jobs that are "
+                    "added again keep their saved next run times: %s",
+                    trouble,
                 )
                 self._another_leads = True
             self._asked_at = monotonic()

@@ -1,4 +1,6 @@
-"""Whether a job that a process adds again has the same schedule as the stored one."""
+"""Compares APScheduler triggers, to tell whether a newly added job has the same schedule as the
+saved job that it replaces.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Django: locks that last until the commit, ``migrate`` under a lock, and a cache on several servers.
+"""holdfast's integration with Django.
+
+It provides locks that are held until the database transaction ends, a ``migrate`` command that takes a lock, and a
+cache backend that spreads its values over several servers.
 
     from holdfast.integrations.django import lock_until_commit
 
@@ -6,7 +9,8 @@
     def charge(request, number):
         ...
 
-``hf`` is the client that the setting ``HOLDFAST`` describes, and ``ahf`` the one for asyncio.
+You can also import two ready-made holdfast clients from this module: ``hf`` is blocking, and ``ahf`` is for asyncio.
+The Django setting ``HOLDFAST`` configures both.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
-"""The async methods of the cache. They call the blocking ones in another thread, and so promise the same.
+"""The async methods of holdfast's Django cache backend.
 
-It is the thread in which Django runs all blocking code of a request, because storing a queryset reads the database.
+They call the blocking methods in another thread, so both kinds give the same guarantees.
+
+They use the thread in which Django runs a request's synchronous code. That is necessary because caching a queryset
+evaluates it, which queries the database.
 """
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false

@@ -70,7 +70,9 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
 
     @property
     def store(self) -> ShardedStore:
-        """The store that keeps the values."""
+        """The `ShardedStore` through which this cache reads and writes its servers. It is created on first use, and
+        shared by caches with the same settings.
+        """
         key = self._settings, os.getpid() if self.in_memory else 0
         return _stores.get(key) or _stores.setdefault(key, self._new_store())
 
@@ -138,7 +140,7 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
     def incr(self, key: str, delta: int = 1, version: int | None = None) -> int:
         data = self._update(key, version, lambda found: found and _dumps(pickle.loads(found) + delta), "keep")
         if data is None:
-            raise ValueError(f"Key {key!r} not found")
+            raise ValueError(f"Key {key!r} not found in the cache, so it cannot be incremented or decremented")
         count: int = pickle.loads(data)
         return count
 
@@ -159,7 +161,10 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
     def _update(
         self, key: str, version: int | None, change: Callable[[bytes | None], bytes | None], ttl_s: Any
     ) -> bytes | None:
-        """Atomically replace the cached value of ``key`` with ``change(old_value)``, and return the new value."""
+        """Atomically replace the cached value of ``key`` with ``change(old_value)``, and return the new value.
+
+        ``version`` is Django's cache key version.
+        """
         return self.store.update(self.make_and_validate_key(key, version=version), change, ttl_s=ttl_s)
 
     def get_or_set(self, key: str, default: Any, timeout: Any = DEFAULT, version: int | None = None) -> Any:
@@ -211,12 +216,14 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         blocking_timeout: float | None = None,
         **options: Unpack[LockOptions],
     ) -> Lock:
-        """Return a distributed lock for ``key``, on the server configured in the Django setting ``HOLDFAST``. If it is
-        used inside a database transaction, it stays held until that transaction ends.
+        """Return a distributed lock for ``key``, on the server configured in the Django setting ``HOLDFAST``.
 
-        The lock is renewed automatically while it is held, for at most ``timeout`` seconds if that is given.
-        ``blocking_timeout`` is how long to wait for it. ``sleep`` has no effect, because waiters are notified when the
-        lock is free. ``options`` are those of `holdfast.Client.lock`.
+        A lock that is acquired inside a database transaction stays held until that transaction ends. It is renewed
+        automatically, for at most ``timeout`` seconds if that is given.
+
+        ``blocking_timeout`` is how long to wait for the lock. ``sleep`` has no effect, because waiters are
+        notified when the lock is free. ``version`` is Django's cache key version. Further keyword arguments are
+        those of `holdfast.Client.lock`.
         """
         given: LockOptions = {"max_hold_s": timeout, "timeout_s": blocking_timeout, **options}
         return lock_until_commit(f"cache:{self.make_key(key, version=version)}", **given)
@@ -242,14 +249,19 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         return self.touch(key, timeout.total_seconds() if isinstance(timeout, timedelta) else timeout, version)
 
     def persist(self, key: str, version: int | None = None) -> bool:
-        """Remove the expiry time of ``key``, so that its value is kept for ever. Return whether the key has a value."""
+        """Remove the expiry time of ``key``, so that its value is kept for ever. Return whether the key has a value.
+
+        ``version`` is Django's cache key version.
+        """
         return self.touch(key, None, version)
 
     def keys(self, search: str = "*", version: int | None = None) -> list[str]:
-        """Return the keys that match a pattern such as ``user:*``, with the wildcards ``*``, ``?`` and ``[…]``.
+        """Return the cache keys that match the pattern ``search``, such as ``user:*``.
 
-        As in Redis, a backslash makes the next character stand for itself. This reads the names of all keys
-        on the servers, so the time it takes grows with their number.
+        The wildcards are ``*``, ``?`` and ``[…]``. As in Redis, a backslash escapes the next character. ``version`` is
+        Django's cache key version.
+
+        This reads the names of all keys on the servers, so it gets slower as the cache grows.
         """
         return sorted(set(self.iter_keys(search, version)))
 

@@ -1,4 +1,7 @@
-"""System checks for ``manage.py check --deploy``: which promises of locks and caches depend on the settings."""
+"""Django system checks for holdfast's settings, which ``manage.py check --deploy`` runs.
+
+They report locks that do not work across machines, and caches whose ``add`` and ``incr`` are not always atomic.
+"""
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Cache servers at ``memory://``, for tests: files in memory, which belong to one process and end with it."""
+"""Support for the cache location ``memory://``, which lets tests use the cache without a server.
+
+Each such location is backed by a temporary SQLite file, in /dev/shm where possible. The file belongs to one process,
+and is deleted when that process exits.
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""Locks that are held until the database transaction around them has ended.
+"""Locks that stay held until the enclosing Django database transaction has ended.
 
     @lock_until_commit("invoice:{number}")
     def charge(request, number): ...
 
-Other locks end with their block. With ``ATOMIC_REQUESTS`` or in an outer ``atomic()``, the changes are committed after
-that, so the next holder of the lock would not see them.
+An ordinary lock is released at the end of its ``with`` block. With ``ATOMIC_REQUESTS`` or an outer ``atomic()``, the
+commit comes later than that release. The next holder of the lock could then read the data without the changes.
 """
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
@@ -81,8 +81,8 @@ class LockUntilCommit(Lock):
         for connection in connections:
             end = _TransactionEnd(hold)
             connection.on_commit(end)
-            # `_Commit.of` registers a second `on_commit` callback. Skip that inside a Django `TestCase`, which never
-            # calls these callbacks but does count them.
+            # `_Commit.of` registers a second `on_commit` callback. Skip that inside a Django `TestCase`. No real commit
+            # happens there, and the extra callback would break tests that assert how many were registered.
             if not any(map(_is_of_test_case, connection.atomic_blocks)):
                 _Commit.of(connection).ends.add(end)
 
@@ -106,7 +106,7 @@ class LockUntilCommit(Lock):
             super().__exit__(None, None, None)
         except HoldfastError as error:
             log.warning(
-                "the lock %s was not held until the end of a transaction that it should protect: %s",
+                "the lock %s may have been lost before the end of the database transaction that it was protecting: %s",
                 self._spec.turnstile.address,
                 error,
             )
@@ -129,9 +129,10 @@ def _is_of_test_case(atomic_block: object) -> bool:
 
 
 class _Hold:
-    """One acquisition of a lock that stays held until the transactions on ``count`` database connections have ended.
+    """One acquisition of a lock whose release is postponed until the enclosing database transactions have ended.
 
-    ``lock`` is None once the lock has been released.
+    ``count`` is the number of these transactions, one per database connection. ``lock`` is None once
+    the lock has been released.
     """
 
     def __init__(self, lock: LockUntilCommit, count: int) -> None:
@@ -140,8 +141,9 @@ class _Hold:
         self._count = count
 
     def end(self) -> None:
-        """Record that one of the database transactions for which this lock is held has ended. Release the lock once all
-        of them have ended and its ``with`` block has been left.
+        """Record that one of the database transactions around the lock's ``with`` block has ended.
+
+        Release the lock if that was the last transaction and the block has been left.
         """
         self._count -= 1
         if not self._count and not self.in_block and self.lock is not None:
@@ -149,10 +151,10 @@ class _Hold:
 
 
 class _TransactionEnd:
-    """A function for ``on_commit`` that is also called after a rollback.
+    """A callback for Django's ``on_commit`` that also runs after a rollback.
 
-    Django has no hook for that. But it throws the functions for ``on_commit`` away when their transaction or savepoint
-    was rolled back, and then Python deletes this object.
+    Django has no rollback hook. However, it discards the ``on_commit`` callbacks when their transaction or savepoint is
+    rolled back. Python then deletes this object, and its ``__del__`` runs the callback.
     """
 
     def __init__(self, hold: _Hold) -> None:
@@ -195,11 +197,10 @@ class _Commit:
 
 
 def _hold_of(lock: Lock) -> _Hold | None:
-    """Return the `_Hold` object that postpones the release of ``lock`` until an open Django transaction
-    ends, or None if there is none.
+    """Return the `_Hold` of the innermost active ``with`` block on ``lock``.
 
-    Only ``with`` blocks on the lock that are still running are considered. If they are nested, return the
-    object of the innermost one.
+    A `_Hold` postpones the lock's release until the open Django transactions have ended. Return None
+    if no active block has one.
     """
     for connection in _in_transaction():
         for _, function, *_ in reversed(connection.run_on_commit):

@@ -1,4 +1,4 @@
-"""SQLAlchemy rows that refuse writes under an old lease.
+"""Fencing tokens for SQLAlchemy, which stop a process that has lost its lock from overwriting newer data.
 
     class Invoice(Fenced, Base):
         ...
@@ -8,7 +8,7 @@
         invoice.fence, invoice.paid = lease.token, True
         session.commit()                                  # StaleToken if a newer holder has written it
 
-`Fenced` is for objects of the ORM, `execute_fenced` for UPDATE and DELETE statements.
+Use the mixin `Fenced` for ORM objects, and `execute_fenced` for UPDATE and DELETE statements.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The refusal of statements and bulk methods of the ORM that would change `Fenced` rows without a check."""
+"""Blocks SQLAlchemy operations that would bypass the check of fencing tokens.
+
+Classes with the `Fenced` mixin have their token checked whenever a session flushes one of their objects. ORM statements
+and bulk methods change rows without such a flush. This module makes them raise `Misuse` for those classes.
+"""
 
 from __future__ import annotations
 
@@ -26,9 +30,9 @@ def _refuse(what: str, mapper: Mapper[Any]) -> None:
     if any(issubclass(one.class_, Fenced) for one in mapper.self_and_descendants):
         name = mapper.class_.__name__
         raise Misuse(
-            f"{what} would change rows of {name} without a check of their fences: use execute_fenced(session, "
-            f"update(…), lease), or change the objects and flush the session. For maintenance without a lease, use "
-            f"{name}.__table__ in the statement"
+            f"{what} would change rows of {name} without checking their fencing tokens: use "
+            "execute_fenced(session, update(…), lease), or change the objects and flush the session. To skip "
+            f"the check on purpose, use {name}.__table__ in the statement"
         )
 
 
@@ -74,8 +78,8 @@ def _guard(name: str, changed: Callable[[Any], Iterable[Mapper[Any]]]) -> None:
     """Patch the bulk method ``name`` of SQLAlchemy's `Session`, so that it raises `Misuse` instead of changing rows
     that are protected by fencing tokens (`Fenced`).
 
-    A patch is needed because SQLAlchemy has no event hook for these methods. ``changed`` takes the method's first
-    argument, and returns the mappers whose rows the call would change.
+    A patch is needed because SQLAlchemy has no event hook for these methods. ``changed`` is a function. It gets the
+    bulk method's first argument, and returns the mappers whose rows the call would change.
     """
     method: Callable[..., Any] = getattr(Session, name)
 

@@ -1,4 +1,8 @@
-"""`Fenced`, a mixin for mapped classes, and the check of each object that a session writes."""
+"""`Fenced`, a mixin that adds a fencing token column to SQLAlchemy mapped classes.
+
+Whenever a session writes such an object, its token is compared with the one in the database. The write is refused if a
+newer holder of the lock has already written the row.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +26,9 @@ class Fenced:
     row, set ``fence`` to the token of your lease. The flush then raises `StaleToken` if the row was already
     written with a newer token.
 
-    If you forget to set ``fence``, the flush detects a newer token only if it was written after you read the row. A
-    session reloads its objects after each commit, so set ``fence`` in every transaction.
+    Set ``fence`` again in every transaction. After a commit, the session reloads the object, and ``fence`` may
+    then hold another writer's token. If you leave that value, the flush detects only newer tokens that were
+    written after you read the row.
 
     ORM statements and bulk methods that would bypass this check raise `Misuse`. Use `execute_fenced` instead.
     """
@@ -85,8 +90,8 @@ def _check_object(mapper: Mapper[Any], connection: Connection, row: Fenced) -> N
     key = state.identity or ()
     if "fence" in state.unloaded - state.expired_attributes:
         raise Misuse(
-            f"the row {mapper.class_.__name__} {key} was read without its column fence, so its fencing token "
-            "cannot be checked: load that column too, or set it to the token of your lease"
+            f"the row {mapper.class_.__name__} {key} was read without its 'fence' column, so its fencing "
+            "token cannot be checked: load that column too, or set it to the token of your lease"
         )
     _check_row(mapper, connection, key, row.fence)
 
@@ -95,21 +100,23 @@ def _check_row(mapper: Mapper[Any], connection: Connection, key: tuple[Any, ...]
     """Raise `StaleToken` if a row was written under a newer token. Otherwise lock it until the transaction ends."""
     name = f"{mapper.class_.__name__} {key}"
     if not isinstance(token, (int, ColumnElement)):
-        raise Misuse(f"the fence of {name} must be the token of your lease (lease.token), not {shown(token)}")
+        raise Misuse(
+            f"the attribute 'fence' of {name} must be the token of your lease (lease.token), not {shown(token)}"
+        )
     fence = mapper.columns["fence"]
     table = fence.table
     assert isinstance(table, Table)
     where = [column == value for column, value in zip(_key_columns(mapper, table), key, strict=True)]
-    # Set each column that has `onupdate`, such as a counter of changes, to its own value. Otherwise this extra UPDATE
-    # would make it change twice in one flush.
+    # The UPDATE below only checks the token, and the flush will send its own UPDATE too. Columns with `onupdate`, such
+    # as a change counter, must not change twice. Writing `column = column` suppresses `onupdate` here.
     unchanged = {column: column for column in table.c if column.onupdate is not None}
     if connection.execute(update(table).where(*where, fence <= token).values({**unchanged, fence: token})).rowcount:
         return
     newest = connection.execute(latest(select(fence).where(*where))).scalar()
     if newest is not None:  # None means that the row was deleted, which SQLAlchemy reports itself
         raise StaleToken(
-            f"fencing token {token} is older than {newest}, under which {name} was written: a later holder of the "
-            "lock has changed this row"
+            f"fencing token {token} is older than token {newest}, which is stored in {name}: a later holder "
+            "of the lock has changed this row"
         )
 
 
@@ -131,7 +138,7 @@ def _include_children(session: Session, *_: object) -> None:
     """
     for parent in (*session.dirty, *session.deleted):
         state = cast("InstanceState[Any]", sqlalchemy.inspect(parent))
-        for name in _set_later(state.mapper):
+        for name in _post_update_relationships(state.mapper):
             added, unchanged, deleted = state.attrs[name].history
             for child in (*(added or ()), *(deleted or ()), *((unchanged or ()) if parent in session.deleted else ())):
                 if object_session(child) is session and child.fence is not None:
@@ -139,9 +146,10 @@ def _include_children(session: Session, *_: object) -> None:
 
 
 @functools.lru_cache(maxsize=1024)
-def _set_later(mapper: Mapper[Any]) -> list[str]:
-    """Return the names of the mapper's one-to-many relationships to `Fenced` classes that use ``post_update``.
-    SQLAlchemy sets their foreign keys later, in a separate UPDATE.
+def _post_update_relationships(mapper: Mapper[Any]) -> list[str]:
+    """Return the names of the mapper's relationships that change `Fenced` rows in a separate, later UPDATE.
+
+    These are the one-to-many relationships that have the option ``post_update`` and point to a `Fenced` class.
     """
     return [
         one.key

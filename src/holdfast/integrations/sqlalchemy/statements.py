@@ -1,4 +1,6 @@
-"""UPDATE and DELETE statements that check the fence of each row."""
+"""Runs SQLAlchemy UPDATE and DELETE statements with a check of the fencing token that is
+stored in each affected row.
+"""
 
 from __future__ import annotations
 
@@ -32,10 +34,11 @@ def execute_fenced(
 
 
 def execute_fenced(connection: Any, statement: Update | Delete, token: int | HasToken) -> Any:
-    """Execute an UPDATE or DELETE, and raise `StaleToken` if one of its rows was written under a newer lease.
+    """Execute an UPDATE or DELETE, and raise `StaleToken` if an affected row holds a newer
+    fencing token than ``token``.
 
-    ``connection`` is a SQLAlchemy connection or session. If it comes from SQLAlchemy's asyncio extension, await the
-    result. ``token`` is your lease or its fencing token.
+    ``token`` is your lease or its fencing token. ``connection`` is a SQLAlchemy connection or session. If it comes from
+    SQLAlchemy's asyncio extension, await the result.
 
     After `StaleToken`, roll the transaction back. The table needs a column ``fence`` for the tokens;
     without one, `Misuse` is raised.
@@ -62,12 +65,13 @@ def _fence_of(statement: Update | Delete) -> ColumnElement[int]:
     entity = statement.entity_description.get("entity")
     if isinstance(entity, type) and issubclass(entity, Fenced):
         raise Misuse(
-            f"this statement cannot check fencing tokens, because the 'fence' column of {entity.__name__} is "
-            "in the table of its base class: change the objects in a session instead"
+            "this statement cannot check fencing tokens, because it changes only the table of "
+            f"{entity.__name__}, and the 'fence' column is in the table of its base class: load the objects "
+            "with a SQLAlchemy Session and change them there instead"
         )
     raise Misuse(
-        f"{table} has no column fence for fencing tokens: add Column('fence', BigInteger, nullable=False, "
-        "server_default='0')"
+        f"{table} has no column 'fence' to store fencing tokens in: add Column('fence', BigInteger, "
+        "nullable=False, server_default='0')"
     )
 
 

@@ -1,1 +1,3 @@
-"""Processes that compete for one lock, what that costs, and a chart of the results. `holdfast bench` uses these."""
+"""The benchmarks behind `holdfast bench`. They let processes compete for one lock, measure speed and resource
+use, and chart the results.
+"""

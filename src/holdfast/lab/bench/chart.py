@@ -40,14 +40,16 @@ Others get a circle. Lines differ in shape as well as colour.
 
 @dataclass(frozen=True, slots=True)
 class Measure:
-    """A measured value, such as the longest wait, which has a panel of its own in a chart."""
-
-    # If `linear` is true, the panel's axis is linear and goes from 0 to 1. Otherwise it is logarithmic.
+    """A metric of the lock benchmark, such as the longest wait. The chart of the benchmark's results has
+    one panel for each metric.
+    """
 
     title: str
     better: str
     value: Callable[[WaitingRow], float]
     shown: Callable[[float], str]
+    # True gives this metric a linear y-axis from 0 to 1, which suits a score such as fairness. The default is a
+    # logarithmic y-axis.
     linear: bool = False
 
 
@@ -117,8 +119,7 @@ class _Panel:
             canvas.text(self.x(waiters), self.bottom + 17, str(waiters), "small soft", "middle")
         canvas.text((self.left + self.right) / 2, self.bottom + 32, "waiters", "small soft", "middle")
         for strategy in sorted(strategies, key="Queue".__ne__):
-            # The strategy "Queue" has the thickest line, so it is sorted first. Drawn later, it
-            # would cover the other lines.
+            # Draw the strategy "Queue" first. Its line is the thickest, and must not cover the other lines.
             rows = sorted((row for row in self.rows if row.strategy == strategy), key=lambda row: row.waiters)
             points = [(self.x(row.waiters), self.y(measure.value(row))) for row in rows]
             _path(canvas, points, strategy)

@@ -1,4 +1,7 @@
-"""The locks that benchmarks compare: any context manager, and holdfast's lock, which also counts its requests."""
+"""The interface for locks that are benchmarked, and its implementation for holdfast's own lock.
+
+A lock is used as a context manager. holdfast's implementation also counts the requests that it sends to the server.
+"""
 
 from __future__ import annotations
 

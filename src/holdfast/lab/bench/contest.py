@@ -1,4 +1,7 @@
-"""The results of processes that competed for one lock: waits, fairness, and the cost of a hand-over."""
+"""The measurements from a benchmark in which processes compete for one lock.
+
+They cover waiting times, fairness, and the CPU time and server requests needed to pass the lock to the next process.
+"""
 
 from __future__ import annotations
 

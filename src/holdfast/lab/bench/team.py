@@ -73,10 +73,11 @@ class Team:
 
     @contextlib.contextmanager
     def contenders(self, number: int, make: Make) -> Generator[ContenderCrew]:
-        """Make ``number`` of the benchmark's worker processes ready to compete for a lock, and yield an object that
-        controls them during the ``with`` block.
+        """Prepare ``number`` of the benchmark's worker processes to compete for a lock. Yield an object that controls
+        them during the ``with`` block.
+
+        Each process calls the factory ``make`` to create its lock object.
         """
-        # Each process creates its lock object with `make`.
         pipes = self._pipes[:number]
         _command(pipes, make)
         yield ContenderCrew(pipes, self._shared, make)
@@ -92,10 +93,11 @@ class ContenderCrew:
         self._make = make
 
     def contest(self, seconds: float, inside_s: float) -> Contest:
-        """Let all worker processes compete for the benchmark's lock for ``seconds`` seconds, and return the
-        measurements, such as waiting times and the number of handovers.
+        """Let all worker processes compete for the benchmark's lock for ``seconds`` seconds,
+        and return the measurements.
+
+        Each time that a worker gets the lock, it holds it for ``inside_s`` seconds.
         """
-        # Each time that a worker gets the lock, it holds the lock for `inside_s` seconds.
         shared = self._shared
         shared[LAST], shared[HANDOVERS], shared[STOP] = -1, 0, 0
         started = time.perf_counter()

@@ -77,7 +77,7 @@ def measure(
 
 
 def median(rounds: Sequence[WaitingRow]) -> WaitingRow:
-    """Return the median of several benchmark runs, ranked by lock handovers per second."""
+    """Sort the benchmark runs ``rounds`` by lock handovers per second, and return the middle run."""
     return sorted(rounds, key=lambda row: row.handovers_per_s)[len(rounds) // 2]
 
 

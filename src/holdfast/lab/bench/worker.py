@@ -110,7 +110,8 @@ def _wait(lock: Contender, pipe: Connection, settle_s: float, measure_s: float) 
     """Measure how much CPU time and how many server requests this process uses while it waits for ``lock``. Send these
     figures and the elapsed time through ``pipe``.
     """
-    # Another process holds the lock. The measurement begins after `settle_s` seconds, and takes `measure_s` seconds.
+    # A helper thread tries to acquire the lock, and blocks because another process holds it. After `settle_s` seconds,
+    # this thread measures the cost of that waiting for `measure_s` seconds.
     failed: list[Exception] = []
 
     def take() -> None:

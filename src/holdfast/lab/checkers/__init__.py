@@ -1,6 +1,7 @@
-"""Checkers: pure functions that read the events of a history and return a verdict.
+"""Checkers that decide whether locks and stored values behaved correctly during a fault-injection test.
 
-docs/project/checkers.md describes them.
+Each checker is a pure function. It takes the events that the test recorded, and returns a `Verdict` that lists any
+violations. docs/project/checkers.md describes them.
 """
 
 from __future__ import annotations
@@ -42,9 +43,11 @@ def check(events: Iterable[Event], names: Iterable[str] = tuple(CHECKERS)) -> li
 def check_file(*paths: str | os.PathLike[str]) -> tuple[History, list[Verdict]]:
     """Check whether the locks kept their guarantees during a recorded fault-injection test.
 
-    The arguments are files of recorded events, or folders of such files. Returns the recorded history and the verdicts
-    of the checks. The intended effects of an injected fault, such as the loss of an evicted lock, do not count as
-    violations. Raises `history.CorruptHistory` and `OSError`.
+    Each of the ``paths`` is a file of recorded events, or a folder of such files. Return the recorded history and the
+    verdicts of the checks. Raises `history.CorruptHistory` and `OSError`.
+
+    The intended effects of a fault are not violations. For example, a holder may lose its lock if
+    the test removed it by force.
     """
     from ..storm.excuses import excused
 

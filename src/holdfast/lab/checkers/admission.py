@@ -1,11 +1,17 @@
-"""Check that the claims admitted to a key at one time never weigh more than its capacity.
+"""Checks mutual exclusion in a test's recorded events: the holders of a lock must never take more permits than it has.
 
-This assumes that all times come from one clock, that ``own`` was written before the lease's deadline, and ``lost`` no
-later than the lease ended. Then every recorded holding lies within the real one, so overlapping records prove a
-violation. An overlap that is shorter than the difference is missed.
+A plain lock has one permit. Semaphores and read-write locks have several, and are checked in the same way.
 
-Weights and capacities cover locks, semaphores and read-write locks alike. An event costs O(1), and a violation as much
-as the key has holders.
+The check makes three assumptions:
+
+* All times come from one clock.
+* A process recorded its ``own`` event ("I have the lock") before its lease expired.
+* It recorded its ``lost`` event ("I no longer have it") no later than the lease ended.
+
+A process then really held the lock for at least the recorded period, so overlapping periods prove a violation. A very
+short overlap can be missed, since the real periods are a little longer than the recorded ones.
+
+Each event takes O(1) time. Reporting a violation takes O(holders of the lock).
 """
 
 from __future__ import annotations

@@ -1,12 +1,17 @@
-"""Check that claims are admitted in the order in which they joined the queue, for engines that promise it.
+"""Checks, from a test's recorded events, that locks were granted first come, first served. This applies
+to backends that promise it.
 
-A came before B for certain if the engine had confirmed A's place in the queue (``queued``) before B asked. B overtook A
-for certain if B, and others that asked after A, held so much of the capacity that A did not fit beside them while A
-still waited. A must then have been admitted with the token that it was queued with. A new token means that A lost its
-place, by a pause or because the engine lost its data; such cases are only counted.
+Request B has unfairly overtaken request A if all of these are true:
 
-Histories without ``queued`` events are not judged. The assumptions are those of `admission`. An admission costs
-O(waiters × holders).
+* The server had confirmed A's place in the queue (a ``queued`` event) before B was made.
+* While A still waited, B and other later requests held so many of the lock's permits that too few were left for A.
+* A finally got the lock with the same fencing token that it had in the queue.
+
+A different token means that A had lost its place, because its process was paused or the server lost its data. Such
+cases are counted, but are not violations.
+
+Nothing is checked if the test recorded no ``queued`` events. The recorded times must meet the assumptions listed in the
+module `admission`. Each acquisition takes O(waiters × holders) time.
 """
 
 from __future__ import annotations
@@ -57,19 +62,20 @@ class _Queues:
             line.setdefault(queued["id"], _Waiter(queued, 1 if weight is None else weight, self.asked))
 
     def forget(self, of: Event) -> _Waiter | None:
-        """Stop tracking a lock request, because it was granted or abandoned. ``of`` is an event from the test's history
-        that identifies the request.
+        """Stop tracking a lock request, because it was granted or abandoned. Return its record, or None if it
+        was not waiting in the queue.
 
-        Return the request's entry in this checker's model of the lock's queue, or None if it was not queued.
+        The argument ``of`` is any recorded event about that request.
         """
         self.asks.pop(of["id"], None)
         return self.waiting.get(of["key"], {}).pop(of["id"], None)
 
     def note_overtaking(self, began: Holding, holding: list[Holding], most: int) -> None:
-        """Check the fairness of the new lock acquisition ``began``: mark each waiting request as overtaken if it is now
-        blocked by holders that asked for the lock later than it did.
+        """Mark the waiting requests that a new holder of a lock has overtaken.
+
+        A request is overtaken if it is now blocked by holders that asked for the lock later. The argument ``began`` is
+        the new holder. ``holding`` lists all current holders, and ``most`` is the number of permits that the lock has.
         """
-        # `holding` lists the lock's current holders, and `most` is the lock's capacity.
         number = self.number.get(began.id, 0)
         for waiter in self.waiting.get(began.key, {}).values():
             if waiter.overtaken_by or number <= waiter.place:

@@ -12,17 +12,20 @@ Name = str | int
 
 
 def capacities(start: Event) -> Mapping[Name, int] | int:
-    """Return how many processes may hold each lock at the same time, as recorded in ``start``, the
-    event that describes a test.
+    """Return how many processes may hold each lock of a test at the same time.
+
+    ``start`` is the first event that the test recorded, which contains the test's settings.
     """
     # The result is either a single number that applies to every lock, or a mapping from lock names to numbers.
     return start.get("capacity") or 1
 
 
 def capacity(of: Mapping[Name, int] | int, key: Name) -> int:
-    """Return how many processes may hold a lock at the same time."""
-    # `of` is either one limit for all locks, or a mapping from each lock to its limit. Locks that are missing from the
-    # mapping have a limit of 1.
+    """Return how many processes may hold the lock ``key`` at the same time.
+
+    The argument ``of`` is either one limit for all locks, or a mapping from each lock to its limit. A lock that is not
+    in the mapping has a limit of 1.
+    """
     if isinstance(of, int):
         return of
     return of.get(key, of.get(str(key), 1))
@@ -50,7 +53,7 @@ class Holders:
         self.by_key: dict[Name, dict[Name, Holding]] = {}
         self._by_id: dict[Name, Holding] = {}
         self._by_who: dict[str, dict[Name, Holding]] = {}
-        # Maps the id of a request to the share of the lock's capacity that it asks for.
+        # Maps the id of each lock request to the number of permits that it asks for.
         self._weights: dict[Name, int] = {}
         self._over: set[Name] = set()
         self._dying_until: dict[str, float] = {}
@@ -82,8 +85,8 @@ class Holders:
         id, who, weight = own["id"], own["who"], own.get("weight")
         asked = self._weights.pop(id, 1)
         if id in self._over:
-            # The history has already recorded the end of this lease, before the process learned that it had got the
-            # lock. So the process does not count as a holder.
+            # An earlier event says that this lease has already ended. The process learned too late that it had got the
+            # lock, so do not count it as a holder.
             self._over.discard(id)
             return None
         if own["at"] <= self._dying_until.get(who, -1.0) or id in self._by_id:
@@ -101,7 +104,7 @@ class Holders:
         return holding
 
     def at(self, key: Name) -> list[Holding]:
-        """Return the holders of the lock ``key`` at the point of the recorded history that has been read so far."""
+        """Return the current holders of the lock ``key``, according to the events processed so far."""
         return list(self.by_key.get(key, {}).values())
 
     def all(self) -> list[Holding]:

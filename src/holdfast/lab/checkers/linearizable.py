@@ -1,14 +1,18 @@
-"""Check linearizability (Herlihy and Wing) of the operations on each key.
+"""Checks that the operations that a test recorded for each key are linearizable (Herlihy and Wing).
 
-The answers that clients got must be possible if each operation took effect at one moment between its call and its
-answer. `order_search` looks for such an order.
+The results that clients got must be possible if each operation took effect at one moment between its call and its
+reply. The module `order_search` looks for such an order. Operations that did not succeed are treated as follows:
 
-* An operation of unknown outcome, or one whose process died, may take effect at any time after its call, or never.
-* A failed operation is left out. A refused one changed nothing, and the state must explain its refusal. A refused
-  opening of a cell may still have been in effect for a while: its first attempt succeeded and the answer was lost, and
-  then a newer opening caused the refusal of the second attempt.
+* Unknown outcome, or the process died: the operation may take effect at any time after its call, or never.
+* Failed with an error, and without effect: the operation is left out.
+* Refused by the server: the operation changed nothing. At some moment during the call, the key's state must
+have justified the refusal.
 
-The search for one key ends without a decision after `MOST_STEPS`, which takes some seconds.
+One refusal is special. A lock holder must "open" a protected value before writing it, which shuts out earlier holders.
+A refused "open" may still have been in effect for a while. Its first attempt may have succeeded with the reply lost,
+and only the retry was refused, after a newer "open".
+
+The search for one key gives up without a decision after `MOST_STEPS` steps, which takes some seconds.
 """
 
 from __future__ import annotations

@@ -1,7 +1,11 @@
-"""Sequential models: how a register or a cell answers if operations are done one at a time.
+"""Models of how stored values behave when operations run one at a time. The linearizability checker compares
+recorded results with them.
 
-A model's state is an immutable tuple. ``step`` returns the state after an operation, or None if the operation cannot
-have had this answer in that state. A *silent* operation never changes the state.
+There are models for a plain register and for a `Cell`, a value that only a lock's latest holder may write.
+
+A model's state is an immutable tuple. The method ``step`` returns the state after an operation, or None if
+the recorded result is impossible in that state. The method ``silent`` tells whether an operation never
+changes the state, like a read.
 """
 
 from __future__ import annotations
@@ -39,15 +43,15 @@ class HistoryOperation:
 
 
 class ModelFence(NamedTuple):
-    """The identity of the lock holder that may write a stored value, as the linearizability checker models it. It
-    includes the holder's fencing token and the id of its lock request.
-    """
+    """A lock holder's permission to write a stored value, as used by the linearizability checker.
 
-    # A lock holder must open a stored value before it can write it, and may open it more than once. `opening` numbers
-    # these opens. Only writes made through the most recent one are accepted.
+    ``token`` is the holder's fencing token, and ``claim`` is the id of its lock request.
+    """
 
     token: int
     claim: str
+    # A lock holder can ask for write permission several times during one lease. This is 1 for the first permission,
+    # 2 for the second, and so on. Only the newest permission is valid.
     opening: int
 
 
@@ -69,7 +73,10 @@ class Model(Protocol):
         ...
 
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
-        """Show the model all recorded operations that it will be asked to check. Call this before any other method."""
+        """Let this model of a stored value look at all recorded ``operations`` before the linearizability check begins.
+
+        Call this before any other method.
+        """
         ...
 
     def silent(self, operation: HistoryOperation) -> bool:
@@ -86,8 +93,8 @@ class Model(Protocol):
         """Return whether ``operation`` is impossible both in ``state`` and in every later state of the value. If so,
         the linearizability checker no longer needs to consider it.
         """
-        # It is always safe to return False. True is only an optimization: it lets the linearizability check drop the
-        # operation from its search.
+        # Returning False is always safe, but may make the linearizability check slower. Return True only if the
+        # operation can never take effect any more.
         ...
 
     def describe(self, state: State) -> str:
@@ -172,8 +179,8 @@ class FencedRegisterModel(RegisterModel):
 class CellModel:
     """The expected behaviour of a cell (a stored value), which only the latest holder of a lock may write."""
 
-    # The operation `open` gives a lock holder the right to write with `put`, until the next `open`. The operation
-    # `drop` empties the cell, as happens when the servers lose their data.
+    # The model knows four operations. "open" makes a lock holder the only permitted writer, until the next "open".
+    # "put" writes the value, and "read" reads it. "drop" erases it, as when the servers lose their data.
 
     ops = frozenset({"open", "put", "read", "drop"})
 
@@ -187,8 +194,8 @@ class CellModel:
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
         self.drops = any(operation.op == "drop" for operation in operations)
         self.bump = int(any(operation.version is not None for operation in operations))
-        # Opening a stored value gives the caller a permission to write it, called a fence. This dict maps the id of
-        # each recorded ``open`` call to its fence.
+        # Each "open" operation gives its caller a permission to write the value (a `ModelFence`). Keep these by
+        # operation id, so that later writes can be linked to the permission that they use.
         fences: dict[Any, ModelFence] = {}
         numbers: dict[tuple[int, str], int] = {}
         for operation in operations:
@@ -253,11 +260,10 @@ class CellModel:
 
 
 def _below(one: ModelFence, other: ModelFence) -> bool:
-    """Return whether ``one`` is older than ``other``. Each is a fence: a lock holder's
-    permission to write a stored value.
+    """Return whether the write permission ``one`` is older than the write permission ``other``.
 
-    A fence is older if its fencing token is lower. Of two fences with the same token and holder, the
-    one obtained first is older.
+    The permission with the lower fencing token is older. A lock holder can also get several permissions during one
+    lease, all with the same token. Among those, the one that it got first is older.
     """
     return one.token < other.token or (one[:2] == other[:2] and one.opening < other.opening)
 

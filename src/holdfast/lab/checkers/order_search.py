@@ -1,17 +1,24 @@
-"""Search for an order of operations that explains all answers about one key.
+"""The search at the heart of the linearizability check: it looks for an order of one key's operations that
+explains all recorded results.
 
-This is the search of Wing and Gong, with Lowe's just-in-time linearization and memory. The history is read once. At
-each moment there is a set of *configurations*: a state, and which of the open operations have taken effect in it. An
-answer keeps the configurations in which its operation has taken effect, or can do so now after other open ones. If none
-is left, that is a violation, and the history up to that answer is the shortest one that shows it.
+The algorithm is that of Wing and Gong, with Lowe's just-in-time linearization and memoization. It reads the recorded
+events once, and keeps a set of *configurations*. Each is one possibility: a state of the key, and the pending
+operations that have already taken effect in it.
 
-* Reads and refusals take effect as early as possible. They change nothing, so a later moment would allow no more.
-* Among operations of unknown outcome that do the same, such as two increments, the one that was called first takes
-  effect first. Exchanging the two gives an equal result, so hundreds of them multiply the choices by their number and
-  not by their subsets.
+When an operation returns, a configuration survives only if the operation has taken effect in it, or can do so now,
+perhaps after other pending operations. If none survives, that is a violation. The events up to that point are the
+shortest history that shows it.
 
-The problem is NP-complete: the worst case is exponential in the number of operations that are open at once, different
-ones of unknown outcome included. Versions in the answers leave hardly any choice.
+Two rules keep the search small:
+
+* Reads and refused operations take effect as early as possible. They change nothing, so delaying them
+opens no new possibilities.
+* Identical operations of unknown outcome, such as two increments, take effect in the order of their calls. Swapping
+them would give the same result. So n of them add about n possibilities instead of 2 ** n.
+
+The problem is NP-complete. In the worst case, the time is exponential in the number of operations pending at
+once, including distinct ones of unknown outcome. If the results carry version numbers, these almost fix the
+order, and little is left to search.
 """
 
 from __future__ import annotations
@@ -99,29 +106,29 @@ class _Search:
         # The linearizability search keeps every possibility that fits the history so far. Each one is a pair: the state
         # of the key, and a bit mask that says which of the pending operations have already taken effect.
         self.configurations: set[Configuration] = {(model.initial(), 0)}
-        # `silent` holds the pending operations that cannot change the key's value, such as reads. Each is stored under
-        # the bit that represents it in the search's bit masks.
+        # These are the pending operations that cannot change the value, such as reads. Each pending operation is given
+        # a bit (1, 2, 4, ...) as its id, and that is the dict key.
         self.silent: dict[int, HistoryOperation] = {}
-        # This holds the operations in progress that may change the value, such as writes. Each is keyed by the bit that
-        # represents it in bit masks.
+        # These are the pending operations that may change the value, such as writes. The dict key is the operation's
+        # id, a single bit (1, 2, 4, ...).
         self.active: dict[int, HistoryOperation] = {}
-        # This groups the pending operations that would change the value in the same way. It maps each such effect to
-        # the bits that represent those operations in a bit mask.
+        # This groups interchangeable pending operations, such as two increments. It maps what they do to the list
+        # of their ids (single bits).
         self.alike: dict[Hashable, list[int]] = {}
-        # Each pending operation is identified by one bit. This is the inverse of `alike`: it maps an operation's bit to
-        # the effect that the operation has on the stored value.
+        # This is the reverse index of `alike`. It maps an operation's id (a single bit) to the key
+        # under which `alike` lists it.
         self.likes: dict[int, Hashable] = {}
         self.bits: dict[HistoryOperation, int] = {}
-        self.maybe = 0  # This bit mask marks the pending operations that may or may not ever take effect.
-        # A refused operation may have been a retry whose first attempt succeeded. This maps the refused operation to
-        # that possible first attempt. Each is identified by its bit in a bit mask.
+        self.maybe = 0  # A bit mask of the pending operations that might never take effect.
+        # When the server refuses an operation, it may be refusing a retry whose first attempt succeeded unnoticed. This
+        # maps the id of the refused operation to the id of that possible first attempt.
         self.first_attempts: dict[int, int] = {}
         self.answered: list[HistoryOperation] = []
         self._used = 0
 
     def call(self, operation: HistoryOperation) -> None:
-        """Record the invocation of ``operation`` in the linearizability search. From this
-        point on, it may take effect.
+        """Tell the linearizability checker that a client has called ``operation``. The operation may take
+        effect at any time from now on.
         """
         bit = self.bits[operation] = self._bit()
         if not self.model.silent(operation):
@@ -143,8 +150,9 @@ class _Search:
         self.alike.setdefault(like, []).append(bit)
 
     def answer(self, operation: HistoryOperation) -> Stuck | None:
-        """Process the recorded result of ``operation`` in the linearizability search: discard every candidate order of
-        operations that contradicts it.
+        """Tell the linearizability checker that ``operation`` has returned its answer.
+
+        The checker discards every candidate order of operations that contradicts the answer.
         """
         # The result is None if some order of the operations still explains all results so far. Otherwise it describes
         # the linearizability violation.
@@ -272,13 +280,11 @@ def _effect(unknown: HistoryOperation) -> Hashable:
 
 
 def _first_attempt(refused: HistoryOperation) -> HistoryOperation:
-    """Return a hypothetical first attempt, with an unknown outcome, of the recorded operation ``refused``.
+    """Return a copy of the operation ``refused`` whose outcome is unknown, to stand for an earlier attempt at it.
 
-    A server that refused an operation may have refused only a retry, after the first attempt had succeeded unnoticed.
+    A first attempt may succeed while its reply gets lost. The client then retries, and the server may refuse the retry.
     The linearizability checker has to allow for that.
     """
-    # The client may have retried: the server executed the first attempt, its reply was lost, and the
-    # server refused only the retry.
     return HistoryOperation(
         refused.call, None, UNKNOWN, refused.op, refused.value, None, False, None, None, refused.fence
     )

@@ -1,9 +1,11 @@
-"""Check that no claim is left at the end that belongs to nobody.
+"""Checks that a test left no orphans in a lock's queue: entries that belong to no living process.
 
-The checker reads each ``final`` event with ``of`` = "claims". Its value lists the claims that the engine still has for
-a key: tokens, or objects with a ``token``. Each claim must belong to a current holding, or to a request that was not
-answered yet. A killed process owns nothing, so the final state must be read after its leases have expired. An event
-costs O(1).
+At its end, a test records each lock's queue in a ``final`` event whose field ``of`` is "claims". The event's value
+lists the entries, as fencing tokens or as objects with a ``token``. Each entry must belong to a current holder, or to a
+request that is still waiting.
+
+Entries of a killed process count as orphans, so the test must read the queues after that process's leases have expired.
+The check takes constant time per event.
 """
 
 from __future__ import annotations

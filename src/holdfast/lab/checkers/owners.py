@@ -1,11 +1,12 @@
-"""Check that leaders and partitions have at most one owner at a time and one for each token; measure the time without
-one.
+"""Checks, from a test's recorded events, that each leadership, partition or exclusive lock had
+at most one owner at a time.
 
-All keys of capacity 1 are checked, so locks as well. The assumptions are those of `admission`, so there is no false
-alarm. An event costs O(1), and memory is used for each token.
+No two owners may have the same fencing token either. There are no false alarms if the recorded times meet the
+assumptions listed in the module `admission`. The check takes constant time per event, and remembers every token.
 
-The time without an owner counts for each key from its first owner on. It is never underestimated: it begins when the
-owner decided to release or was killed, and ends when the next owner has learned of its turn.
+This module also measures how long each of them had no owner, not counting the time before its first owner. A gap
+begins when the owner decides to release, or is killed. It ends when the next owner learns that it is the owner. So
+gaps are never underestimated.
 """
 
 from __future__ import annotations
@@ -75,7 +76,7 @@ def check(events: Iterable[Event]) -> Verdict:
 
 def gaps(events: Iterable[Event]) -> Iterator[Gap]:
     """Yield each period in which a lock had no holder, although it had been held before."""
-    # The periods are sorted by their end.
+    # The events are in time order, so the periods are yielded in the order in which they end.
     holders = Holders()
     without: dict[Name, float] = {}
     for event in events:

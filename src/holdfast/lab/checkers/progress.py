@@ -1,13 +1,16 @@
-"""Check that after ``calm``, when all faults are healed, every request is answered within ``bound_s``, and locks are
-acquired.
+"""Checks that locks work again after a test has healed all injected faults.
 
-The time of a request counts from its beginning or from the calm, whichever is later. A killed process needs no answer.
-A fault, a kill or a pause ends the calm. Giving up is an answer, but no progress: it is also a violation if a free key
-is requested for longer than the bound in all, and nobody gets it.
+Only fault-free periods are checked. One begins with a recorded ``calm`` event, and ends with the next fault, kill or
+pause. Two things must not take longer than a time limit in such a period:
 
-The bound is the greater of ``bound_s`` and ``progress_s`` of the ``start`` event. It must be at least the longest
-lease, and the longest queue times the longest critical section. An event costs O(1). A kill, and the end of a calm,
-cost as much as there are open requests.
+* Waiting for an answer to a request. The wait counts from the request or from the start of the period, whichever is
+later. A request that gives up counts as answered, and a killed process needs no answer.
+* Requesting a free lock that nobody gets. The waits of successive requests that give up are added together.
+
+The limit is ``bound_s`` seconds, or the field ``progress_s`` of the test's ``start`` event if that is greater. It must
+be at least the longest lease. It must also be at least the longest queue length times the longest critical section.
+
+Each event takes O(1) time, except that a kill or the end of a fault-free period takes O(pending requests).
 """
 
 from __future__ import annotations
@@ -50,18 +53,19 @@ class _Watch:
         self.vain_s.clear()
 
     def calm_ends(self, at: float) -> None:
-        """Record that a fault-free ("calm") period of the test ends at the time ``at``,
-        because a new fault is injected.
+        """Record that a fault-free ("calm") period of the test is over. ``at`` is the time at which it ended.
 
-        Report a violation for each pending lock request that has already waited too long during this period.
+        Report a violation for each pending request that has waited more than ``self.bound_s``
+        seconds during this period.
         """
         for one in self.open.values():
             self.answered(one, at)
         self.calm = None
 
     def changes(self, key: Name, at: float) -> None:
-        """Record that the lock ``key`` was acquired or became free at the time ``at``. Reset the timer that measures
-        how long clients have been requesting it without success.
+        """Record that the lock ``key`` was acquired or became free. ``at`` is the time of that change.
+
+        This counts as progress, so the time that clients have waited for the lock in vain is reset to zero.
         """
         self.changed[key] = at
         self.vain_s.pop(key, None)
@@ -71,9 +75,9 @@ class _Watch:
 
         Report a violation if processes have been requesting this lock for too long while it was
         free, and none of them got it.
+
+        ``ask`` is the event that recorded the request. ``end`` is the event that recorded the giving up.
         """
-        # `ask` is the recorded event in which a process requested the lock, and `end` the one
-        # in which it gave up waiting.
         if self.calm is None:
             return
         key, at, before_s = ask["key"], end["at"], self.vain_s.get(ask["key"], 0.0)
@@ -88,11 +92,12 @@ class _Watch:
             )
 
     def answered(self, begin: Event, at: float, *end: Event) -> None:
-        """Check how long a recorded request waited for its answer. Report a violation if it waited too long after all
-        injected faults had ended.
+        """Report a violation if a request waited more than ``self.bound_s`` seconds for its answer.
+        Only fault-free time counts.
+
+        ``begin`` is the event that recorded the request, and ``at`` is the time up to which the wait is measured.
+        ``end`` is the event that recorded the answer, and is omitted if none has come.
         """
-        # `begin` and `end` are the events that record the request and its answer in the test's history. `end` is
-        # omitted if no answer came. The request waited at least until the time `at`.
         if self.calm is None:
             return
         waited_s = at - max(begin["at"], self.calm["at"])
@@ -114,7 +119,6 @@ def check(events: Iterable[Event], bound_s: float = BOUND_S) -> Verdict:
     """Check, from a test's recorded ``events``, that each request for a lock was answered within ``bound_s`` seconds
     while no fault was in effect.
     """
-    # Times at which a fault is in effect do not count.
     watch, holders, at = _Watch(bound_s), Holders(), 0.0
     for event in events:
         what, at = event["what"], event["at"]

@@ -1,9 +1,15 @@
-"""Cells whose openings take two steps, as on a quorum: an opening first excludes earlier holders, and takes effect
-later.
+"""Adjusts the linearizability check for backends, such as a Redis quorum, on which taking over a
+stored value is not atomic.
 
-The ``start`` event of such a history has ``stepwise``. If an operation is refused there, the opening that caused the
-refusal need not have taken effect yet, and never will if its process died. So the search for an order leaves out each
-refusal that a known opening with a higher token explains. Any other refusal must be explained by the state.
+A lock holder must "open" a protected value before it can write it. On these backends, that takes two steps. The first
+step makes the servers refuse earlier holders. Only the second step makes the "open" take effect. Tests on such a
+backend set the field ``stepwise`` in their ``start`` event.
+
+So an operation can be refused because of an "open" that has not taken effect yet. If the opening process dies, it never
+will. No sequential order of operations would explain that refusal.
+
+This module therefore excuses a refusal if an "open" with a higher fencing token was called before it. The
+linearizability check still has to explain all other refusals.
 """
 
 from __future__ import annotations

@@ -1,14 +1,18 @@
-"""Check that the tokens of each key rise strictly in the order of admission, also across restarts, and that none
-repeats.
+"""Checks, from a test's recorded events, that each lock's fencing tokens rise strictly and never
+repeat, even across restarts.
 
-The order of two admissions is certain in two cases:
+An acquisition must have a higher token than every earlier one. The events prove that acquisition A was
+earlier than B in two cases:
 
-* They exclude each other, since together they weigh more than the capacity. Then the one whose holder learned of it
-  first was admitted first.
-* One holder had learned of its admission before the other claim was requested.
+* A and B together need more permits than the lock has, so they cannot overlap, and A's holder was the first to
+learn that it had the lock.
+* A's holder already knew that it had the lock when B was requested.
 
-Only such pairs are judged, so there is no false alarm. The assumptions are those of `admission`. An event costs O(1)
-for each different weight, and memory is used for each admission.
+Only such pairs are compared, so there are no false alarms. The recorded times must meet the assumptions listed
+in the module `admission`.
+
+The time per event grows with the number of different permit counts that requests ask for. Every
+acquisition is kept in memory.
 """
 
 from __future__ import annotations
@@ -28,8 +32,8 @@ def check(events: Iterable[Event]) -> Verdict:
     # `newest[lock][weight]` is the acquisition of `lock` that has the highest fencing token so far. There is a separate
     # entry for each `weight`, the number of permits that an acquisition takes.
     newest: dict[Name, dict[int, Event]] = {}
-    # When a client requests a lock, this remembers the acquisition with the highest fencing token that the lock has had
-    # so far. The key is the id of the request.
+    # A request must get a higher fencing token than all acquisitions before it. To check that, this maps each request's
+    # id to the earlier acquisition with the highest token.
     before: dict[Name, Event] = {}
     seen: dict[tuple[Name, int], Event] = {}
     for event in events:

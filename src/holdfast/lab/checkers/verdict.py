@@ -48,8 +48,9 @@ class Verdict:
         return not self.counts and not self.undecided
 
     def add(self, kind: str, text: str, *events: Event) -> None:
-        """Record a violation of type ``kind`` that a checker has found, with its description and the
-        recorded events that show it.
+        """Record a violation that a checker has found.
+
+        ``kind`` is its type, and ``text`` describes it. Any further arguments are the recorded events that prove it.
         """
         self.counts[kind] += 1
         if len(self.violations) < SHOWN:

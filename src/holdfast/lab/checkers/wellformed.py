@@ -1,7 +1,10 @@
-"""Check the history itself: ids are unique, every end has a beginning, and there are ``start`` and ``end`` events.
+"""Checks that the events recorded by a test are complete and consistent in themselves.
 
-A violation shows a fault of the program that wrote the history, not of the locks. The other checkers cannot be relied
-on for such a history. An event costs O(1).
+Ids must be unique, and every outcome must belong to a recorded request. The recording must also have its opening
+``start`` event and its closing ``end`` event.
+
+A violation here is a bug in the program that recorded the events, not in the locks. The other checkers cannot be relied
+on in that case. The check takes constant time per event.
 """
 
 from __future__ import annotations
@@ -14,10 +17,10 @@ from .verdict import Verdict
 
 
 def check(events: Iterable[Event]) -> Verdict:
-    """Check that a test's recorded history is well-formed, and return the verdict.
+    """Check that a test's recorded ``events`` are well-formed, and return a `Verdict` that lists any violations.
 
-    Each lock request and each operation must have a unique id. One that ends must have a recorded
-    beginning, and must end only once.
+    Each lock request and each operation must have a unique id, and at most one outcome. Every outcome must belong to a
+    recorded request or operation.
     """
     verdict = Verdict("wellformed")
     begun: dict[tuple[str, Name], Event] = {}
@@ -39,8 +42,8 @@ def check(events: Iterable[Event]) -> Verdict:
         elif what in ("lost", "left"):
             over.setdefault(("ask", event["id"]), event)
     for name, event in (over | ended).items():
-        # Report each operation that has an end event but no start event. This can be checked only after all events have
-        # been read, because the grant of a partition may be recorded before the request for it.
+        # Report each outcome whose request was never recorded. This has to wait until all events are read, because an
+        # outcome can be recorded before its request. That happens when a process is assigned a partition.
         if name not in begun:
             verdict.add("no beginning", f"{event['what']!r} of the id {event['id']!r}, which has no beginning", event)
     missing = [what for what in ("start", "end") if what not in seen]

@@ -1,18 +1,23 @@
-"""Check that no acknowledged write is lost, in counters that are read, raised and written back, and in sets.
+"""Checks, from a test's recorded events, that no acknowledged write to a counter or a set was lost.
 
-**Counters** have calls of ``incr``, and ``done`` may have the ``value`` that was written. The ``final`` value (``of`` =
-"counter") must be at least the number of acknowledged calls, and at most that number and the calls of unknown outcome.
-Two calls that wrote one value are a lost update, which shows without a final value.
+**Counters** are incremented by reading the value and writing it back. Each increment is recorded as an operation
+``incr``, and its ``done`` event may contain the ``value`` written. The last value is recorded in a ``final`` event
+whose field ``of`` is "counter". It must satisfy:
 
-**Sets** are checked as in Jepsen's set test. There are calls of ``add`` with a ``value``, and ``read`` and ``final``
-(``of`` = "set") return all elements as a list. There are four kinds of violations:
+    acknowledged increments <= last value <= acknowledged increments + increments of unknown outcome
 
-* lost: the element was acknowledged, and is missing in the final read;
-* stale: the element was acknowledged before a read began that lacks it, and is in the final read;
-* duplicate: the element is in one read more than once;
+If two increments wrote the same value, an update was lost. That is detected even without a ``final`` event.
+
+**Sets** are checked as in Jepsen's set test. An operation ``add`` adds its ``value``, and all values added to one set
+must differ. An operation ``read`` returns all elements as a list. So does the ``final`` event, whose field ``of`` is
+"set". There are four kinds of violations:
+
+* lost: the element was acknowledged, but is missing at the end;
+* stale: the element is there at the end, but a read that began after its acknowledgement did not return it;
+* duplicate: one read returned the element more than once;
 * unexpected: no process tried to add the element, or adding it was refused or failed.
 
-An event costs O(1), and a read the size of the set. The elements of one set must be different from each other.
+Each event takes O(1) time, except that a read takes O(size of the set).
 """
 
 from __future__ import annotations
@@ -28,7 +33,10 @@ from .verdict import Verdict
 
 
 def check(events: Iterable[Event]) -> Verdict:
-    """Check that counters and sets have kept all acknowledged writes, and no unexplained values appear."""
+    """Check the shared counters and sets that a test has written to, using its recorded ``events``.
+
+    Every acknowledged write must have survived, and nothing may appear that no process wrote.
+    """
     verdict = Verdict("writes")
     counters: dict[Name, _Counter] = {}
     sets: dict[Name, _Set] = {}
@@ -72,8 +80,11 @@ class _Counter:
         self.final: Event | None = None
 
     def end(self, end: Event, verdict: Verdict) -> None:
-        """Count one finished increment of the counter; ``end`` is the event that records its outcome. If an earlier
-        increment produced the same value, report a lost update to ``verdict``.
+        """Count the outcome of one attempt to increment the counter. The argument ``end`` is the
+        recorded event with that outcome.
+
+        If an earlier increment wrote the same value, add a "lost update" violation to
+        ``verdict``, the checker's result.
         """
         if end["what"] in ("refused", "failed"):
             self.surely_not += 1
@@ -116,7 +127,9 @@ class _Counter:
 
 
 class _Set:
-    """The elements that processes added to one set, and the set's final contents."""
+    """What a fault-injection test recorded about one shared set: the attempts to add elements, their
+    outcomes, and the final contents.
+    """
 
     def __init__(self, key: Name) -> None:
         self.key = key
@@ -167,9 +180,9 @@ class _Set:
                     )
 
     def _contents(self, read: Event, verdict: Verdict) -> set[Any]:
-        """Return the elements that a recorded read of the set returned.
+        """Return the elements listed in ``read``, an event that recorded the contents of the set under test.
 
-        Duplicates, and elements that no process successfully added, are reported to ``verdict`` as violations.
+        Add a violation to ``verdict`` for each duplicate, and for each element that no process can have added.
         """
         verdict.checked += 1
         found = Counter(_elements(read))

@@ -1,6 +1,6 @@
-"""Write the results of storms as one HTML file.
+"""Writes the results of fault-injection tests as one HTML report.
 
-It needs no other files and no scripts, and suits light and dark screens.
+The report needs no other files and no scripts, and has both a light and a dark theme.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def write(folder: Path, target: Path | None = None) -> Path:
     found = sorted(path.parent for path in folder.rglob("history.jsonl"))
     if not found:
         raise FileNotFoundError(
-            f"{folder} has no history.jsonl: give the folder of a storm (the output of a fault-injection test)"
+            f"{folder} has no history.jsonl: give a folder to which a fault-injection test has written its results"
         )
     target = target or folder / "report.html"
     target.write_text(page([load(one) for one in found]), encoding="utf-8")

@@ -1,4 +1,6 @@
-"""``python -m holdfast.lab.report FOLDER``: write the report of the storms in a folder to its report.html."""
+"""The command ``python -m holdfast.lab.report FOLDER``. It reads the results of the fault-injection tests in FOLDER,
+and writes FOLDER/report.html.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Compute what the report shows from a history: when work went on, which faults there were, how long waits were."""
+"""Computes the statistics for the report on a fault-injection test, from the test's recorded events.
+
+They show when operations succeeded, which faults were injected, and how long processes waited for locks.
+"""
 
 from __future__ import annotations
 
@@ -68,10 +71,9 @@ class HandOver(NamedTuple):
     until a process acquired it.
     """
 
-    # `start` is the first moment at which the lock was free while a process was waiting for it.
-
     key: Name
     cause: str
+    # A hand-over of a lock starts as soon as the lock is free and a process is waiting for it.
     start: float
     end: float
 
@@ -105,10 +107,10 @@ class ReportFigures:
         return [one.end - one.start for some in self.waited.values() for one in some if one.end < math.inf]
 
     def storm_windows(self) -> tuple[int, list[int]]:
-        """Return the number of successful operations in each time window of a fault-injection test, as a pair (index of
-        the first window, list of counts).
+        """Count the successful operations of a fault-injection test in consecutive time windows of `WINDOW_S` seconds.
 
-        The list starts at the first window with a successful operation, and ends when all injected faults were healed.
+        Return the index of the first window counted, and the list of counts. The windows cover the time from the first
+        success until all injected faults were healed.
         """
         first = next((number for number, count in enumerate(self.successes) if count), 0)
         return first, self.successes[first : math.ceil(self.storm_s / WINDOW_S)]
@@ -228,11 +230,14 @@ class Moment(NamedTuple):
 
 
 def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin: float, most: int = 6) -> list[Moment]:
-    """Choose up to ``most`` time spans of a fault-injection test for the report to show in detail. Their times
-    are relative to ``origin``.
+    """Choose the most interesting time spans of a fault-injection test, up to ``most``, for
+    the report to show in detail.
+
+    These are the violations listed in the checkers' ``verdicts``, and the slowest lock hand-overs in ``found``, the
+    test's statistics. Times in the result are relative to ``origin``.
     """
-    # Choose the violations first. Then add the slowest hand-over of a lock for each way in which a holder can lose it,
-    # such as by a release or by being killed.
+    # Violations are the most important thing to show, so they come first. Slow lock hand-overs follow, one for each
+    # cause: the slowest after a release, the slowest after a kill, and so on.
     chosen: list[Moment] = []
     for verdict in verdicts:
         for violation in verdict["first"][:2]:
@@ -254,9 +259,11 @@ def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin:
 
 
 def _around(title: str, text: str, key: Name, start: float, end: float, events: tuple[Event, ...] = ()) -> Moment:
-    """Return a `Moment` for the report: the period from ``start`` to ``end``, with a margin on both sides.
+    """Return a time span (`Moment`) for a test report to show in detail: from ``start`` to ``end``,
+    plus a margin on both sides.
 
-    The period is that of a violation or of a slow hand-over of the lock ``key``.
+    ``title`` and ``text`` describe what happened to the lock ``key`` in that time, such as a slow hand-over. ``events``
+    are the recorded events that show it.
     """
     margin = max(0.02, (end - start) * 0.35)
     return Moment(title, text, key, max(0.0, start - margin), end + margin, events)

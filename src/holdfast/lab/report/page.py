@@ -53,7 +53,10 @@ def _head() -> list[str]:
 
 
 def _side_by_side(runs: Sequence[StormRun], found: Sequence[ReportFigures]) -> list[str]:
-    """Return a table that compares several tests, with a row for each."""
+    """Return the HTML lines of a table that compares the fault-injection tests ``runs``, with a row for each.
+
+    ``found`` holds the statistics of each test, in the same order. The result is empty for fewer than two tests.
+    """
     if len(runs) < 2:
         return []
     rows: list[list[str]] = []
@@ -84,16 +87,19 @@ def _side_by_side(runs: Sequence[StormRun], found: Sequence[ReportFigures]) -> l
 
 
 def _violations(run: StormRun, promised: bool) -> int:
-    """Return how many violations of correctness properties were found in the fault-injection test ``run``."""
-    # If `promised` is true, count violations of the guarantees that holdfast makes for this test. Otherwise count
-    # violations of the properties that are checked but not guaranteed.
+    """Return how many violations the checkers found in the fault-injection test ``run``.
+
+    If ``promised`` is True, count the violations of holdfast's guarantees. Otherwise count the problems that holdfast
+    does not promise to prevent, such as lost updates in a file without fencing.
+    """
     return sum(sum(one["violations"].values()) for one in run.results["verdicts"] if one["promised"] == promised)
 
 
 def _run(run: StormRun, found: ReportFigures, number: int, several: bool) -> list[str]:
-    """Return the HTML lines of the report's section about one fault-injection test.
+    """Return the HTML lines of the report's section about ``run``, one fault-injection test.
 
-    ``number`` is used for the section's anchor. If the report covers ``several`` tests, the section gets a heading.
+    ``found`` holds the test's statistics, and ``number`` goes into the section's anchor. Pass ``several=True`` if the
+    report covers more than one test; the section then gets a heading.
     """
     origin = float(run.events[0]["at"]) if run.events else 0.0
     parts = [f'<section id="run{number}">']
@@ -156,7 +162,9 @@ def _availability(found: ReportFigures) -> list[str]:
 
 
 def _p(content: str, kind: str = "") -> str:
-    """Return an HTML paragraph. Text between backticks is shown as code."""
+    """Return ``content`` as an HTML paragraph, with the CSS class ``kind`` if given. Text between
+    backticks is shown as code.
+    """
     return f'<p class="{kind}">{_text(content)}</p>' if kind else f"<p>{_text(content)}</p>"
 
 
@@ -190,8 +198,9 @@ def _waits(found: ReportFigures) -> list[str]:
 
 
 def _thing(key: object) -> str:
-    """Return the lock name ``key`` without its partition suffix (``/N``), so that the test report lists all
-    partitions of a set under one name.
+    """Return the lock name ``key`` without a partition number: "partition:shards/3" becomes "partition:shards".
+
+    The test report uses this to list all partitions of "shards" under one name.
     """
     return str(key).split("/")[0]
 

@@ -33,7 +33,7 @@ def text(x: float, y: float, content: str, kind: str = "", anchor: str = "start"
 
 
 def box(x: float, y: float, width: float, height: float, kind: str, hover: str) -> str:
-    """Return an SVG rectangle."""
+    """Return an SVG rectangle with the CSS class ``kind`` and the tooltip text ``hover``."""
     size = f'x="{x:.1f}" y="{y:.1f}" width="{max(width, 1.5):.1f}" height="{height:.1f}" rx="1.5"'
     return f'<rect {size} class="{kind}"><title>{escape(hover)}</title></rect>'
 
@@ -88,8 +88,10 @@ def _describe(fault: FaultSpan) -> str:
 
 
 def _windows(found: ReportFigures) -> tuple[list[int], list[int], float]:
-    """Return the data for a chart of a test over time: the numbers of successful operations per time window, the
-    numbers of failed ones, and the length of a window in seconds.
+    """Return how many operations of a test succeeded and failed over time, for a chart.
+
+    The result is ``(successes, failures, window_s)``. Both lists have one count for each time
+    window of ``window_s`` seconds.
     """
     # If there are too many windows to draw, neighbouring windows are merged.
     wide = -(-len(found.successes) // MOST_WINDOWS) or 1

@@ -1,4 +1,6 @@
-"""The explanations in the report, for readers who know nothing about storms."""
+"""The explanatory texts in the HTML report on fault-injection tests. They are written for readers
+who are new to such tests.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Locks of other libraries, used in the same storms as holdfast's, to compare what happens under the same faults."""
+"""Adapters for the locks of other libraries. They run in the same fault-injection tests as holdfast's lock, so that
+the results can be compared.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The interface by which a storm uses the lock of another library."""
+"""The interface through which a fault-injection test uses the lock of another library."""
 
 from __future__ import annotations
 
@@ -18,7 +18,11 @@ class AdapterOptions:
 
 
 class RivalLock(Protocol):
-    """The lock of another library, used by one thread of a test."""
+    """The methods that a competing library's lock must offer, so that fault-injection tests can
+    compare it with holdfast's.
+
+    Each instance is used by one thread.
+    """
 
     def acquire(self, timeout_s: float) -> bool:
         """Wait for the lock for up to ``timeout_s`` seconds. Return whether it was acquired."""

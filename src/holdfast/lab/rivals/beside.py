@@ -1,4 +1,7 @@
-"""Run storms on the locks of other libraries and on holdfast's, with equal seeds, faults, work and servers."""
+"""Compares holdfast's lock with the locks of other libraries, by running the same fault-injection test on each.
+
+Every lock gets the same random seeds, faults, workload and kind of servers.
+"""
 
 from __future__ import annotations
 
@@ -64,12 +67,14 @@ def beside(
 def _storm(
     site: str, plan: StormPlan, ttl_s: float, folder: Path, check: Callable[[], None], say: Callable[[str], None]
 ) -> StormOutcome:
-    """Run one fault-injection test of a library's lock on newly started servers of the kind
-    ``site``, and return its outcome.
+    """Start fresh servers, run one fault-injection test on them, and return its outcome.
+
+    ``site`` names the kind of servers, such as "redis". ``plan`` says whose lock is tested:
+    holdfast's or another library's.
     """
     with started_target(site, ttl_s) as target:
         faults = [fault for fault in plan.faults if fault not in impossible_faults(target, plan.faults)]
-        say(f"{target.title}: {plan.rival or OURS}; {plan.seconds:g} s, seed {plan.seed}")
+        say(f"{target.title}: testing the lock of {plan.rival or OURS} for {plan.seconds:g} s, seed {plan.seed}")
         return run(dataclasses.replace(plan, faults=tuple(faults)), target, folder, check, say)
 
 

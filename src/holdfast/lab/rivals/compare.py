@@ -1,4 +1,6 @@
-"""Compute from a history the figures by which locks are compared. There is no I/O here."""
+"""Computes the statistics for comparing lock libraries, from the events recorded in a fault-injection
+test. There is no I/O here.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The members of a storm on another library's lock. They record what the library lets them know."""
+"""The code that worker processes run in a fault-injection test of another library's lock.
+
+They record when they acquire and lose the lock, as far as that library tells them.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,9 @@ KEY = f"lock:{LOCK}"
 
 
 class RivalMember(StormMember):
-    """The state shared by all threads of a worker process, in a fault-injection test of a third-party lock library."""
+    """One worker process in a fault-injection test of another library's lock. This object holds the state that
+    the process's threads share.
+    """
 
     def connect(self) -> None:
         """Do nothing, because no shared connection is needed to test a third-party lock. Each thread of the test opens
@@ -103,7 +108,7 @@ class RivalCounter(Workload):
         self.member.pause(0.2)
 
     def _reconnect(self) -> None:
-        """Discard the third-party lock object and close its connection, so that the next use of the
+        """Close and discard the object of the lock under test, so that the next use of the
         lock reconnects to the server.
         """
         lock, self.lock = self.lock, None

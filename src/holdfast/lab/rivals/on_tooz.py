@@ -1,4 +1,7 @@
-"""tooz's lock on several engines. A thread of the library sends its heartbeats."""
+"""An adapter that lets fault-injection tests use the lock of the library tooz, on several backends.
+
+tooz keeps the lock alive by sending heartbeats from its own thread.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""kazoo's lock: an ephemeral node of the client's session."""
+"""An adapter that lets fault-injection tests use the lock of kazoo, a ZooKeeper client library.
+
+That lock is an ephemeral ZooKeeper node, so it disappears when the client's session ends.
+"""
 
 from __future__ import annotations
 

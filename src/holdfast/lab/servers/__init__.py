@@ -1,4 +1,4 @@
-"""Real servers for tests, benchmarks and storms. They run on free local ports and keep their data in a given folder."""
+"""Starts real servers for tests and benchmarks. They run on free local ports and keep their data in a given folder."""
 
 from .server import NotInstalled as NotInstalled
 from .server import ServerProcess as ServerProcess

@@ -1,4 +1,4 @@
-"""The credentials of the local servers that stand for DynamoDB and S3."""
+"""Dummy AWS credentials for the local test servers that stand in for DynamoDB and S3."""
 
 from __future__ import annotations
 

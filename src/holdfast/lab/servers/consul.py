@@ -1,4 +1,4 @@
-"""An agent of Consul."""
+"""Starts a local Consul server for tests."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from .server import ServerProcess, find_program, free_port
 
 
 class ConsulServer(ServerProcess):
-    """A Consul agent for tests, which is a cluster of its own and keeps its data when it is restarted.
+    """A single-node Consul cluster for tests. It keeps its data when it is restarted.
 
-    With a ``token``, the agent refuses clients that do not have it.
+    If a ``token`` is given, clients must present that access token.
     """
 
     def __init__(self, folder: Path, token: str = "") -> None:

@@ -1,4 +1,7 @@
-"""The API server of Kubernetes with its etcd, without nodes: enough for everything that is kept in its objects."""
+"""Starts a local Kubernetes API server and its etcd for tests.
+
+There are no worker nodes, since the tests only need to read and write API objects.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A server of MongoDB."""
+"""Starts a local MongoDB server for tests."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class MongoServer(ServerProcess):
         return f"mongodb://127.0.0.1:{self.port}/test?directConnection=true"
 
     def new_url(self) -> str:
-        """Return a URL of this server that names a new, unused collection."""
+        """Return a URL for connecting to this MongoDB test server. Each call names a new, unused MongoDB collection."""
         return f"{self.url}{'&' if self.replica_set else '?'}collection=holdfast-{next(self._numbers)}"
 
     def argv(self) -> list[str]:

@@ -63,7 +63,10 @@ class MySqlServer(ServerProcess):
 
     @staticmethod
     def _base(program: str) -> list[str]:
-        """Return the option that names the folder in which the MySQL or MariaDB server is installed."""
+        """Return the command-line option ``--basedir``, which tells a MySQL or MariaDB server where it is installed.
+
+        ``program`` is the path of one of the server's executables. The list is empty if the option is not needed.
+        """
         base = Path(program).resolve().parent.parent
         return [f"--basedir={base}"] if programs_folder("mysql") else []
 

@@ -70,7 +70,9 @@ def template() -> Path:
 
 
 def forget_template() -> None:
-    """Delete the template data folder, of which each new PostgreSQL test server gets a copy, if it has been created."""
+    """Delete the template from which new PostgreSQL test servers copy their data folder. Do nothing
+    if no template was created.
+    """
     if template.cache_info().currsize:
         shutil.rmtree(template().parent)
         template.cache_clear()
@@ -83,7 +85,9 @@ def _remove(folder: Path, owner: int) -> None:
 
 
 class Unprivileged(ServerProcess):
-    """A server that refuses to run as root, and so runs as another user in tests."""
+    """The base class for test servers that refuse to run as root, such as PostgreSQL. If the tests run as root, it
+    starts the server as another user.
+    """
 
     # If the tests run as root, the server is started as the user "postgres". The attribute `home` is a working
     # directory that this server's user owns. It is deleted when the server is stopped.

@@ -1,4 +1,4 @@
-"""Independent Redis servers that are the nodes of one quorum."""
+"""Starts several independent Redis servers, for testing locks that need the agreement of a majority of them."""
 
 from __future__ import annotations
 

@@ -37,7 +37,10 @@ class Sentinel(RedisServer):
 
 
 def ask(port: int, *words: Any, password: str = "") -> Any:
-    """Send a command to a local Redis server, and return the raw reply."""
+    """Send a command to the local Redis server at ``port``, and return the raw reply.
+
+    The further arguments are the words of the command, as in ``ask(6379, "INFO", "replication")``.
+    """
     made: Any = redis.Redis(port=port, password=password or None, socket_timeout=5, protocol=2)
     with made as client:
         client.response_callbacks.clear()
@@ -159,7 +162,7 @@ def _free_port_pair() -> int:
     while True:
         port = free_port()
         with contextlib.suppress(OSError), socket.socket() as probe:
-            if port + BUS_ABOVE < 32768:  # The operating system uses higher ports for outgoing connections.
+            if port + BUS_ABOVE < 32768:  # The OS uses ports from 32768 up for outgoing connections.
                 probe.bind(("127.0.0.1", port + BUS_ABOVE))
                 return port
 

@@ -1,4 +1,4 @@
-"""ZooKeeper: one server, or an ensemble of three."""
+"""Starts local ZooKeeper servers for tests: either a single one, or a cluster of three."""
 
 from __future__ import annotations
 

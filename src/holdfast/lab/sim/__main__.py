@@ -1,4 +1,4 @@
-"""Run the simulator of the clone that this file belongs to."""
+"""Runs holdfast's test simulator from the folder ``simulator`` of the git checkout that contains this file."""
 
 import sys
 from pathlib import Path

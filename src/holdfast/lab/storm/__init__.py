@@ -1,6 +1,14 @@
-"""Storms: processes use locks on a real engine while faults are injected, and checkers then judge the recorded history.
+"""Fault-injection tests, called storms. Worker processes use locks on real servers while faults are injected. Checkers
+then examine the recorded events.
 
-``plan`` lists the faults, ``targets`` the engines, ``crew`` starts the member processes, ``nemesis`` injects and heals
-faults, ``excuses`` removes from the history what a fault explains, and ``storm`` runs it all. ``process``, ``member``,
-``recorder`` and ``workloads`` run in the member processes.
+These modules control a test:
+
+* ``storm`` runs the test from start to end.
+* ``plan`` lists the faults.
+* ``targets`` lists the kinds of servers.
+* ``crew`` starts the worker processes.
+* ``nemesis`` injects and heals the faults.
+* ``excuses`` keeps the intended effects of faults from being reported as violations.
+
+The modules ``process``, ``member``, ``recorder`` and ``workloads`` run inside the worker processes.
 """

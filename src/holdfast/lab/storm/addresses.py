@@ -1,4 +1,8 @@
-"""Find the servers in an engine's URL: to put proxies before them, and to know whether they are on this machine."""
+"""Finds the server addresses in a backend's URL.
+
+Fault-injection tests use them to put a proxy in front of each server, and to tell whether the
+servers are on this machine.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,10 @@ def hosts_in(url: str) -> list[Address]:
 
 
 def proxied(url: str, ports: Mapping[Address, int]) -> str:
-    """Return a URL with each server replaced by its proxy. ``ports`` has the port of each server's proxy."""
+    """Return ``url`` with each server's address replaced by that of a local proxy.
+
+    ``ports`` maps each server's address to the port of its proxy.
+    """
     scheme, mark, rest = url.partition("://")
     if scheme in AWS_SCHEMES:
         endpoint = proxied(_option(url, "endpoint"), ports)
@@ -76,9 +83,10 @@ def _leads_to_other_servers(url: str) -> bool:
 
 
 def _names_its_hosts(url: str) -> bool:
-    """Return whether a test can put proxies in front of the servers in ``url`` by replacing its host names.
+    """Return whether ``url`` names, as plain hosts, all servers that a client will connect
+    to, and does not ask for TLS.
 
-    That works only if the client connects to no servers other than those hosts, and does not use TLS.
+    Only then can a test put proxies in front of the servers by replacing the hosts in the URL.
     """
     scheme, _, rest = url.partition("://")
     if scheme in POSTGRES_SCHEMES:

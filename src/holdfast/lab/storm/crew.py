@@ -1,4 +1,6 @@
-"""The processes of a storm's members: start, pause, resume and kill them, and end them all whatever happens."""
+"""Starts, pauses, resumes and kills the worker processes of a fault-injection test. All of them are stopped at
+the end, even after an error.
+"""
 
 from __future__ import annotations
 
@@ -130,8 +132,8 @@ class StormCrew:
 
     def wait_until(self, condition: Callable[[], Any], what: str, patience_s: float = PATIENCE_S) -> None:
         """Poll ``condition()`` until it is true, and meanwhile check that the test's processes are still running."""
-        # `what` names the condition in error messages. Raises `HoldfastError` if that takes more than `patience_s`
-        # seconds, or if one of the processes ends by itself.
+        # `what` describes the condition for the error message. Raise `HoldfastError` if the condition is still false
+        # after `patience_s` seconds, or if a process exits by itself.
         until = now() + patience_s
         while not condition():
             self.check()
@@ -142,7 +144,9 @@ class StormCrew:
                         f"{member.process.returncode}: {self.errors()}"
                     )
             if now() > until:
-                raise HoldfastError(f"timed out after {patience_s:.0f} s of waiting until {what}. {self.errors()}")
+                raise HoldfastError(
+                    f"timed out after {patience_s:.0f} s: the test was waiting until {what}. {self.errors()}"
+                )
             time.sleep(0.05)
 
     def errors(self) -> str:

@@ -1,12 +1,15 @@
-"""Remove from a storm's history what its faults explain, before checkers judge it. There is no I/O here.
+"""Adjusts the recorded events of a fault-injection test, so that checkers do not report the intended
+effects of faults as violations.
 
-* **kill**: a process may be killed before it could record that its lease had ended. Its holding ends at the lease's
-  deadline.
-* **evict**: the holder of an evicted claim learns of the loss at its next renewal. For the checkers its holding ends
-  when the eviction began, unless the holder went on for longer than a lease. The eviction of a waiting claim excuses
-  nothing.
-* **flush**: the server lost all claims and cells. All holdings end there, and each cell starts empty. At the end, only
-  what was written after the last flush must be there. Tokens must still rise.
+There is no I/O here. Three faults need an adjustment:
+
+* **kill**: a process may be killed before it can record that its lease has expired. It is treated as having lost the
+lock when the lease expired.
+* **evict**: the test takes a lock from its holder by force, and the holder notices only at its next renewal. It is
+treated as having lost the lock when the eviction began. This does not apply if it took more than one lease length to
+notice. Evicting a request that was only waiting changes nothing.
+* **flush**: the test wipes the server's data. All holders lose their locks at that moment, and all stored values become
+empty. Only writes made after the last flush must survive to the end. Fencing tokens must still rise.
 """
 
 from __future__ import annotations
@@ -43,7 +46,11 @@ def _is(event: Event, kind: str) -> bool:
 
 
 def _run_out(events: list[Event]) -> Iterator[Event]:
-    """Yield a "lost" event for each recorded lease that had already expired when the test killed its holder."""
+    """Yield the "lost" events that killed processes did not get to record in a fault-injection test.
+
+    A lease may expire, and its holder may be killed before it notices. Without a "lost" event at the time of expiry,
+    the process would seem to hold the lock until the kill.
+    """
     holders, until = Holders(), dict[Name, float]()
     for event in events:
         _, ended = holders.follow(event)
@@ -58,19 +65,24 @@ def _run_out(events: list[Event]) -> Iterator[Event]:
 def surely_waited(
     claim: ClaimView, capacity: int, before: Iterable[ClaimView], after: Iterable[ClaimView], *, fair: bool
 ) -> bool:
-    """Return whether the lock request ``claim`` was certainly still waiting, and not holding the lock, when a test
-    removed it from the lock's queue.
+    """Return whether the lock request ``claim`` was certainly still waiting, and not holding the lock, when
+    a test removed it by force.
+
+    ``before`` and ``after`` are the lock's queue just before and just after the removal. ``capacity`` is the number of
+    permits that the lock has. ``fair`` says whether the lock is granted in queue order.
     """
-    # `before` and `after` are snapshots of the lock's queue, taken before and after `claim` was evicted. Add up the
-    # permits of the entries that blocked `claim` in both snapshots. In a fair (FIFO) queue, every earlier entry blocks
-    # it; otherwise only entries that hold the lock do.
+    # An entry that blocks `claim` both before and after the removal has blocked it all the time. If such entries leave
+    # too few permits, `claim` cannot have held the lock. In a fair (FIFO) queue, every earlier entry blocks it;
+    # otherwise only holders do.
     ahead = itertools.takewhile(lambda one: one.id != claim.id, before) if fair else before
     still = {one.id for one in after if fair or one.admitted}
     return sum(one.weight for one in ahead if one.id in still and (fair or one.admitted)) + claim.weight > capacity
 
 
 def _evictions(events: list[Event]) -> Iterator[Event]:
-    """Yield an event for each lock that the test has taken away from its holder."""
+    """Yield a "lost" event for each holder that a fault-injection test evicted, that is, removed from
+    the lock's queue by force.
+    """
     # With a quorum of Redis servers, a lease's token can change after it is first issued. So evicted holders are
     # matched by the id of their lock request, not by token.
     owns: dict[Name, list[Event]] = {}
@@ -113,8 +125,10 @@ def _lost(own: Event, at: float, why: str) -> Event:
 
 
 def _drops(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
-    """Yield synthetic "drop" (delete) events for every stored value at each of the ``flushes``, the times when the test
-    wiped the servers' data, so that the checkers expect the loss.
+    """Yield made-up events that delete every stored value whenever a fault-injection test wiped the servers' data.
+
+    ``flushes`` are the events that recorded those wipes. The made-up deletions keep the consistency checkers from
+    reporting the data loss as a violation.
     """
     for key in _opened(events):
         for number, flush in enumerate(flushes):
@@ -124,20 +138,19 @@ def _drops(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
 
 
 def _opened(events: list[Event]) -> set[Name]:
-    """Return the keys of all stored values for which the test history ``events`` records an "open" call, that is, a
-    request for permission to write.
+    """Return the keys of the stored values that any process tried to open for writing, according to a
+    test's recorded ``events``.
     """
     return {event["key"] for event in events if event["what"] == "call" and event["op"] == "open"}
 
 
 def _in_epochs(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
-    """Yield a test's recorded ``events``, with the counters and sets that the test uses renamed after each
-    loss of the servers' data.
+    """Yield a test's recorded ``events``, but give each counter and set a new name after every
+    wipe of the servers' data.
 
-    ``flushes`` are the events that record these data losses.
+    A wipe empties the counters and sets on purpose. The checkers treat a new name as a new, empty object, so they do
+    not report lost writes. ``flushes`` are the events that recorded the wipes.
     """
-    # When the servers lose their data, the test's counters and sets become empty. The consistency checkers treat a new
-    # name as a new, empty object, so renaming keeps them from reporting that loss as a violation.
     opened = _opened(events)
     ends = {event["id"]: event for event in events if event["what"] in OUTCOMES}
     overlap: set[Name] = set()

@@ -1,4 +1,6 @@
-"""What the workloads of one storm process share: its options, its client, and the recorder of its history."""
+"""The state that the threads of one worker process share in a fault-injection test: its options, its holdfast
+client and its event recorder.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +34,9 @@ class StormMember:
         self.connect()
 
     def connect(self) -> None:
-        """Connect to the servers, and start to record when this process holds locks."""
+        """Connect to the servers. From then on, each lock that this process acquires or loses is
+        recorded in the test's history.
+        """
         self.recorder = Recorder(self.write)
         url, namespace = self.options["url"], self.options["namespace"]
         self.client = connect(url, namespace=namespace, hooks=[self.recorder], owner=self.who)

@@ -1,7 +1,7 @@
-"""Inject faults into a running storm, chosen by a seed, and heal them.
+"""Injects random faults into a running test, and heals them again. A random seed determines which faults are chosen.
 
-A member has at most one lasting fault at a time. After it is healed, the member gets time to notice which leases it
-lost.
+Each worker process has at most one ongoing fault at a time. After that fault is healed, the process gets time to
+notice which leases it lost.
 """
 
 from __future__ import annotations
@@ -94,8 +94,10 @@ class Nemesis:
             self._first.pop()
 
     def _victim(self, free: list[MemberProcess]) -> MemberProcess:
-        """Choose one of the processes in ``free`` as the target of the next injected fault. Half of the time,
-        prefer one that holds a lock.
+        """Choose a random process as the target of the next injected fault.
+
+        ``free`` lists the candidates: the processes that have no fault at present. With a probability of 50 %, the
+        choice is limited to those that hold a lock, if there are any.
         """
         hit = self.chance.random() < HIT_A_HOLDER
         holders = [member for member in free if hit and holds_something(self.crew.folder / f"{member.name}.jsonl")]
@@ -113,7 +115,9 @@ class Nemesis:
                 step[2]()
 
     def _after(self, delay_s: float, member: MemberProcess, step: Callable[[], None]) -> None:
-        """Schedule ``step``, which ends a fault of the process ``member``, to be called in ``delay_s`` seconds."""
+        """Schedule the end of a fault that was injected into the worker process ``member``: call
+        ``step()`` in ``delay_s`` seconds.
+        """
         self._later.append((now() + delay_s, member.name, step))
 
     def _let_recover(self, member: MemberProcess) -> None:
@@ -168,8 +172,8 @@ class Nemesis:
         self._after(self.crew.target.expiry_s, member, lambda: self._end_leave(member))
 
     def _end_leave(self, member: MemberProcess) -> None:
-        """Finish an injected graceful shutdown: kill the worker process if it is still
-        running, and start a replacement.
+        """Replace the worker process ``member``, which the fault-injection test told earlier to exit. Kill it
+        first if it has not exited.
         """
         self.crew.kill(member)
         self._replace(member, "leave")
@@ -186,7 +190,9 @@ class Nemesis:
         self._let_recover(member)
 
     def _step(self, member: MemberProcess) -> None:
-        """Set the wall clock of a process forward or back."""
+        """Make the wall clock of the worker process ``member`` jump forward or back, by a random
+        amount from a second to a day.
+        """
         by_s = self.chance.choice(STEPS_S)
         self._fault("step", member.name, by_s=by_s)
         member.send(f"step {by_s}")

@@ -1,4 +1,6 @@
-"""What happens in a storm: the kinds of faults, and the choices of one run."""
+"""The kinds of faults that a fault-injection test can inject, and the settings of one test run,
+such as its duration and seed.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,12 @@
-"""The program of a storm's member: ``python -m holdfast.lab.storm.process``.
+"""The main program of a worker process in a fault-injection test: ``python -m holdfast.lab.storm.process``.
 
-It reads its options as a line of JSON from stdin, and prints ``ready`` once its workloads run. After that, ``step
-3600`` sets its wall clock forward, and ``finish`` lets each workload end its turn and prints ``finished``. The process
-ends when its stdin is closed or its parent dies.
+It reads its options from stdin, as one line of JSON. It then starts its workloads, which use locks in a loop, and
+prints ``ready``. After that it accepts these commands on stdin:
+
+* ``step SECONDS`` shifts the process's wall clock by that many seconds.
+* ``finish`` stops each workload after its current iteration. The process then prints ``finished``.
+
+The process exits when its stdin is closed or its parent dies.
 """
 
 # ruff: noqa: E402

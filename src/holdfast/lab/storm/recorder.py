@@ -1,8 +1,12 @@
-"""Record when a member holds its locks, from the events of its client's hooks.
+"""Records when a worker process of a fault-injection test acquires and loses locks, using the event
+hooks of its holdfast client.
 
-A recorded holding is never longer than the real one. A hook is called after the holder has learned of an admission, and
-before it acts on a loss. A release is recorded before it is sent. If a lease ended while the process was paused, the
-holding ends at the lease's deadline.
+A process must never seem to hold a lock for longer than it really did. Therefore:
+
+* An acquisition is recorded only after the process has learned of it.
+* The loss of a lock is recorded before the process reacts to it.
+* A release is recorded before it is sent to the server.
+* If a lease expired while the process was paused, the loss is recorded with the time of expiry.
 """
 
 from __future__ import annotations
@@ -40,8 +44,8 @@ class Recorder:
         self.session: Session | None = None
         # For each lock that is being acquired, this maps its key to the id under which the request was recorded.
         self._asks: dict[str, str] = {}
-        # This tracks the locks that the client holds. It maps the id of the client's entry in a lock's queue to a pair:
-        # the request's id in the test's history, and the entry's state.
+        # These are the locks that the client holds now, by the id of its entry in each lock's queue. Each value is a
+        # pair: the id used for this acquisition in the recorded events, and the lease's state.
         self._held: dict[str, tuple[str, ClaimState]] = {}
         self._numbers = itertools.count(1)
 
@@ -61,10 +65,13 @@ class Recorder:
             self.write("gave_up", key=key, id=id, why=why)
 
     def __call__(self, event: Event) -> None:
-        """Record an event of one of the client's locks. The client calls this for each event."""
+        """Write a lock event, such as an acquisition or a loss, to the history file that is checked after the test.
+
+        The holdfast client calls this hook for each of its events.
+        """
         key = event.turnstile.address
-        # Group memberships (weight 0) and holdfast's internal locks are not recorded. A membership excludes nobody, so
-        # there is nothing to check.
+        # Skip holdfast's internal locks. Also skip group memberships: they take no permits (their weight is 0), so they
+        # cannot violate mutual exclusion.
         if event.turnstile.kind in INTERNAL_KINDS or not event.claim.weight:
             return
         if event.kind == "waiting" and key in self._asks:
@@ -78,7 +85,9 @@ class Recorder:
             self._record_lost(event.claim.id, WHY[event.kind])
 
     def releasing(self, lease: LeaseBase) -> None:
-        """Record that this client is about to release a lock."""
+        """Write to the test's history file that this client is about to release the lock that
+        it holds through ``lease``.
+        """
         assert self.session is not None
         self._record_lost(claim_state_of(self.session, lease).claim.id, "released")
 
@@ -114,8 +123,8 @@ class Recorder:
             self.gave_up(key, "over")
             return
         if key not in self._asks:
-            # Each `own` event needs a matching request in the history. The lock of a partition is assigned rather than
-            # requested, so record a request for it now.
+            # The test's checkers expect a recorded request before each acquisition. A process is given partitions
+            # without asking for them, so record the missing request now.
             self.ask(key)
         id = self._asks.pop(key)
         self._held[event.claim.id] = id, claim_state
@@ -126,11 +135,12 @@ class Recorder:
 
     @contextlib.contextmanager
     def call(self, op: str, key: str, **given: Any) -> Generator[dict[str, Any]]:
-        """Record in the test's history the operation that the ``with`` block performs on the stored
-        value ``key``, and its outcome.
+        """Record one operation on a stored value in the test's history, with its outcome. The caller performs the
+        operation inside the ``with`` block.
+
+        ``op`` is the kind of operation, such as "put", and ``key`` is the name of the value. The caller can add results
+        to the yielded dictionary, and they are recorded too.
         """
-        # `op` is the kind of operation, such as "open", and `key` names the stored value. Fields that the block adds to
-        # the yielded dictionary are recorded as the operation's result.
         id = self.new_id()
         result: dict[str, Any] = {"id": id}
         self.write("call", op=op, key=key, id=id, **given)
@@ -148,7 +158,8 @@ def outcome(op: str, trouble: HoldfastError) -> str:
     """Classify the error ``trouble`` that the operation ``op`` raised, so that its outcome can be
     recorded in a test's history.
     """
-    # The result is "refused", "failed", or "unknown" if the operation may have succeeded despite the error.
+    # "refused" means that the server rejected a stale lock holder. "failed" means that another error kept the operation
+    # from taking effect. "unknown" means that it may have succeeded despite the error.
     if isinstance(trouble, StaleToken):
         return "unknown" if trouble.maybe_written else "refused"
     if isinstance(trouble, LeaseLost):

@@ -1,7 +1,8 @@
-"""A wall clock of this process that can be set forward or back. Install it before other modules import `time.time`.
+"""Lets a test make this process's wall clock jump forward or back. Call `install` before other
+modules import `time.time`.
 
-Leases depend on the monotonic clock, which a step does not change. So a step shows whether some code relies on the wall
-clock by mistake. The clocks of servers are not changed: that needs root or libfaketime.
+Leases use the monotonic clock, which such a jump does not affect. So a jump reveals code that relies on the wall clock
+by mistake. The clocks of servers are not changed, since that needs root or libfaketime.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Run one storm: start the members, inject faults, heal them, wait until all work goes on, and check the history."""
+"""Runs one fault-injection test from start to end.
+
+It starts the worker processes, injects faults and heals them. Then it gives the workers time to recover, and
+checks the recorded events.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,7 @@ CALM_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class CheckedWorkload:
-    """The verdict of one correctness check on one workload of a fault-injection test."""
+    """A workload of a fault-injection test, given by name, together with the verdict of one correctness check on it."""
 
     workload: str
     verdict: Verdict
@@ -142,7 +146,9 @@ def run(
 
 
 def _start(plan: StormPlan, target: StormTarget, kinds: Sequence[type[Workload]]) -> dict[str, Any]:
-    """Return the first recorded event of a test, which describes the whole test."""
+    """Build the fields of the "start" event, with which a fault-injection test records its settings,
+    such as its seed and faults.
+    """
     return {
         "version": history.VERSION,
         "workload": ", ".join(plan.workloads),
@@ -210,7 +216,7 @@ def _clean(client: Client, kinds: Sequence[type[Workload]], namespace: str, say:
         for cell in [cell for kind in kinds for cell in kind.cells]:
             client.cell(cell).drop()
     except HoldfastError as trouble:
-        say(f"cells may be left in the namespace {namespace}: {trouble}")
+        say(f"could not delete the test's data, so some of it may remain in the namespace {namespace}: {trouble}")
 
 
 def judge(plan: StormPlan, title: str, folder: Path, faults: Counter[str], seconds: float) -> StormOutcome:

@@ -1,4 +1,6 @@
-"""The engines on which a storm can run: servers that are started for it, or an existing engine given by its URL."""
+"""The servers against which a fault-injection test can run. They are either started for the test, or already
+running and given by a URL.
+"""
 
 from __future__ import annotations
 
@@ -35,14 +37,12 @@ class StormTarget:
     and the lease length to use.
     """
 
-    # `servers` lists the servers that were started for the test, and may be killed. The list is empty if the test uses
-    # existing servers.
-
     title: str
     url: str
     ttl_s: float
     expiry_s: float
     """The longest time until the claims of a dead process expire."""
+    # The test started these servers itself, so it is allowed to kill them. This is empty if it uses existing servers.
     servers: Sequence[ServerProcess] = ()
     flushes: bool = False
     url_by_port: Callable[[int], str] | None = None
@@ -126,11 +126,13 @@ def _session_url(server: Any, ttl_s: float) -> str:
 
 
 def _observed_expiry_s(ttl_s: float) -> float:
-    """Return the longest time, in seconds, for which a dead process's lock stays held in a document store
-    that has no clock of its own.
+    """Return the longest time, in seconds, for which a dead process's lock can stay held if its
+    leases last ``ttl_s`` seconds.
+
+    This applies to document stores that cannot expire leases themselves, so that the waiting clients have to time them.
     """
-    # Without a clock in the store, a client counts a lease's TTL from when it first sees the lease. That may be just
-    # before the lease should expire, so expiry can take twice the TTL.
+    # A client waits a full TTL from the moment when it first sees a lease. If the lease is already almost one TTL old
+    # by then, it lasts for two TTLs in total.
     return 2 * ttl_s * (1 + DRIFT_SHARE)
 
 
@@ -138,8 +140,8 @@ def _etcd_expiry_s(ttl_s: float) -> float:
     """Return the longest time, in seconds, for which etcd keeps the locks of a dead process whose
     leases last ``ttl_s`` seconds.
     """
-    # holdfast asks etcd for a lease of 1.25 times `ttl_s`. Rounding that up to whole seconds adds up to 1 s, and etcd
-    # may expire the lease up to 0.5 s late.
+    # holdfast asks etcd for a lease of 1.25 times `ttl_s`. Allow 1 s more because that is rounded up to whole seconds,
+    # and 0.5 s more because etcd may expire a lease late.
     return 1.25 * ttl_s + 1.5
 
 
@@ -178,7 +180,7 @@ def existing_target(url: str, ttl_s: float = TTL_S) -> StormTarget:
     capabilities = engine_for(url).capabilities
     if capabilities.scope == "process":
         raise Misuse(
-            "an in-memory engine serves one process only, but a fault-injection test (a storm) runs several: "
+            "an in-memory engine serves one process only, but a fault-injection test runs several processes: "
             "choose another engine"
         )
     ttl_s = capabilities.ttl_s or max(ttl_s, capabilities.min_ttl_s)

@@ -1,7 +1,7 @@
-"""Reads lists of nodes, as people write them, from files and from the command line.
+"""Reads hand-written lists of nodes (servers) from files and from the command line.
 
-The contents of a file decide its format: names on lines, a table such as CSV, JSON, YAML or TOML. A file that could
-have two meanings is refused. Errors say the line and the column of a mistake.
+A file may be JSON, YAML, TOML, a table such as CSV, or plain text with one name per line. The format is detected from
+the contents. An ambiguous file is refused. Errors give the line and column of the mistake.
 """
 
 from .described import MAX_NODES as MAX_NODES

@@ -24,12 +24,12 @@ def read_data(text: NamedText, data: object, *, exact: bool = False) -> Describe
     """Return the nodes (servers) that a configuration file lists. ``text`` is the file's text, and ``data`` is its
     content as parsed from TOML, JSON or YAML.
     """
-    # In addition to the key "nodes", the data may contain options such as `algorithm` and `hash`. If `exact` is true,
-    # "nodes" is required, and node names may contain any characters.
+    # If `exact` is true, node names are taken as written, and may contain any characters.
     nodes = NodeList(text, exact=exact)
     fields = as_map(data)
     if fields is not None:
         if "nodes" in fields:
+            # All keys other than "nodes" are options, such as "algorithm" and "hash".
             options = {option: value for option, value in fields.items() if option != "nodes"}
             start = text.find_key("nodes")
             _add_all(nodes, fields["nodes"], start)
@@ -37,6 +37,7 @@ def read_data(text: NamedText, data: object, *, exact: bool = False) -> Describe
             for option, value in options.items():
                 _check_option(text, options.get("algorithm", "ring"), option, value)
             return described
+        # Without a key "nodes", the whole dict may map node names to their settings. `exact` forbids that shorthand.
         is_map = _is_map_of_nodes(fields)
         if exact or not is_map:
             hint = ": put the names into a table [nodes]" if is_map else _hint(fields)
@@ -55,8 +56,8 @@ def as_map(data: object) -> dict[str, Any] | None:
 
 def _is_map_of_nodes(fields: dict[str, Any]) -> bool:
     if "points" in fields or [*fields.values()] == [None]:
-        # This dict does not map node names to their settings. Either it holds options ("points" is one), or it is a
-        # single key without a value, which stands for an empty list.
+        # Neither kind of dict maps node names to their settings. A dict with "points" holds options for the hash ring.
+        # A lone key without a value, such as "servers:" in YAML, is the heading of an empty list of nodes.
         return False
     if all(field_name(field) in FIELDS for field in fields) or all(map(_is_url, fields.values())):
         return True

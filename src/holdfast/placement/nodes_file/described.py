@@ -46,10 +46,9 @@ _JOINERS = str.maketrans("", "", "\u200c\u200d")
 class DescribedNodes(NamedTuple):
     """The contents of a file that lists servers, with options such as the algorithm that assigns keys to them."""
 
-    # `urls` maps node names to URLs, for those nodes for which the file gives both.
-
     nodes: dict[str, Node]
     options: dict[str, Any]
+    # Maps node names to URLs. A node is included only if the file gives it a URL in addition to its name.
     urls: dict[str, str]
 
 
@@ -129,8 +128,8 @@ class NodeList:
             self.text.wrong(at, str(wrong))
 
     def refuse_heading(self, at: Position) -> None:
-        """Raise `Misuse` if the first name in a file that lists nodes looks like a column heading or a title rather
-        than a node. ``at`` is the position in the file, for the error message.
+        """Raise `Misuse` if the list of nodes read from a file begins with what looks like a title or column heading.
+        ``at`` is that entry's position in the file, for the error message.
         """
         first, *others = self.nodes or [""]
         if not self.exact and others and self.nodes[first] == Node() and _is_heading(first, others):
@@ -138,11 +137,11 @@ class NodeList:
             self.text.wrong(at, f"{first!r} looks like the heading of the list: {hint}")
 
     def described(self, options: dict[str, Any] | None = None, at: Position = None) -> DescribedNodes:
-        """Finish reading a file that lists servers: return the servers that were found, together
-        with the file's ``options``.
+        """Return the servers that were read from a file, together with the file's ``options``. Call this after
+        the whole file has been read.
 
-        Raise `Misuse` if there are none, with a message that points to the position ``at`` in the file. Also raise it
-        if some servers have a weight and others have left it blank.
+        Raise `Misuse` if no servers were found. That error points to ``at``, the position in the file where they were
+        expected. Also raise `Misuse` if the weight is filled in for some servers but left blank for others.
         """
         if not self.nodes:
             self.text.wrong(at, "there are no nodes")

@@ -1,4 +1,6 @@
-"""Explains which limit of Python a JSON or TOML file exceeds."""
+"""Error messages for JSON or TOML files that Python cannot parse because of their size, deep
+nesting or overlong numbers.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Reads names of nodes on lines, with their weights and zones, and lists such as ``a,b,c``."""
+"""Parses plain-text lists of nodes (servers): either one name per line with an optional weight and zone,
+or a list such as ``a,b,c``.
+"""
 
 from __future__ import annotations
 

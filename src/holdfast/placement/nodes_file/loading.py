@@ -1,4 +1,8 @@
-"""Finds out the format of a nodes file by its contents, and creates placements from nodes files and lists of names."""
+"""Loads a list of nodes (servers) from a file or from a text such as ``a,b,c``, and builds a hash ring
+or similar object from it.
+
+A file's format is detected from its contents.
+"""
 
 from __future__ import annotations
 
@@ -35,11 +39,13 @@ Source = str | os.PathLike[str]
 
 
 def load(given: Source | Sequence[Source], **options: Any) -> Placement:
-    """Create a `Placement` (a mapping of keys to servers) from a file that lists the servers, or from a list
-    of names such as ``a,b,c``.
+    """Create a `Placement`, such as a hash ring, from a list of servers.
 
-    ``options`` override the options in the file. Raises `Misuse` if the file cannot be read or is invalid, and
-    `Unsupported` if it asks for a feature that the chosen hashing algorithm lacks.
+    ``given`` is the path of a file that lists them, or a text such as ``a,b,c``. Pass a sequence of these to combine
+    several lists. Keyword arguments, such as ``algorithm="ring"``, override the options in the file.
+
+    Raises `Misuse` if the file cannot be read or is invalid. Raises `Unsupported` if the file asks for a feature that
+    the chosen hashing algorithm lacks.
     """
     wanted = {name: value for name, value in options.items() if value is not None}
     sources = [given] if isinstance(given, str | os.PathLike) else list(given)
@@ -104,8 +110,8 @@ def _described(found: DescribedNodes | Placement, wanted: Mapping[str, Any]) -> 
 
 
 def _read(source: str) -> DescribedNodes | Placement:
-    """Read the nodes (servers) of a placement from ``source``, which is a list of names or the path of a file. The
-    file's format is detected from its contents.
+    """Read a list of nodes (servers) from ``source``, which is a file path or a text such as ``a,b,c``. A file's format
+    is detected from its contents.
     """
     if not source.strip():
         raise Misuse("the list of nodes is empty, perhaps because a variable is not set")

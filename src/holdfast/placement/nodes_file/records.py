@@ -1,4 +1,4 @@
-"""One node with named fields, such as a row of a table or an object in JSON."""
+"""Parses one entry in a file that lists servers, when the entry has named fields, as in a CSV row or a JSON object."""
 
 from __future__ import annotations
 
@@ -54,7 +54,8 @@ def add_record(
 def _with_port(text: NamedText, host: str, port: object, at: Position) -> str:
     """Join ``host`` and ``port`` as ``HOST:PORT``, with brackets around an IPv6 address.
 
-    If either is invalid, raise `Misuse` with a message that points to the position ``at`` in the file ``text``.
+    Raise `Misuse` if either is invalid. For the error message, ``text`` holds the contents of the file that they came
+    from, and ``at`` is their position in it.
     """
     number = re.fullmatch(r"(\d{1,5})(\.0+)?", str(port))  # spreadsheets may save a port as 6379.0
     if number is None:

@@ -1,4 +1,4 @@
-"""Names of nodes with a weight in the same text, as other programs write them."""
+"""Parses short notations for a server's name and weight, such as ``a=2`` or twemproxy's ``HOST:PORT:WEIGHT``."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ def split_weight(text: str) -> tuple[str, str | None]:
         return found[4] or found[1], found[2]
     if found := _MEMCACHED.fullmatch(text):
         return found[1], found[2]
-    # Try the form NAME=WEIGHT only if the text contains no URL. If it does contain one, an "=" belongs to the URL's
-    # query string, or separates a name from the URL.
+    # In a text with a URL, "=" does not introduce a weight. It is either part of the URL's query string, or
+    # follows a name, as in NAME=URL.
     if "://" not in text and (found := _EQUALS.fullmatch(text)):
         return found[1], found[2]
     return text, None

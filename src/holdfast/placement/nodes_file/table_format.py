@@ -54,8 +54,8 @@ def find_header(text: NamedText) -> Header | None:
                 continue
             cells = [field_name(cell) for cell in _cells(line, separator)]
             known = [cell for cell in cells if cell in FIELDS]
-            # With a usual separator such as a comma, one known column name is enough to identify the header.
-            # With spaces or an unusual separator, the line could be a title or a data row, so every word
+            # If the cells are separated by a comma, semicolon, tab or "|", one known column name is enough to
+            # identify the header. Spaces and other characters also occur in titles and data, so with those every cell
             # must be a known column name.
             if known and len(cells) > 1 and (separator in SEPARATORS or len(known) == len(cells)):
                 return Header(at, separator)
@@ -108,9 +108,8 @@ def _check_above(text: NamedText, header: Header, columns: int) -> None:
     at = 0
     for line in above:
         filled = [cell for cell in _cells(line, header.separator) if cell.strip()]
-        # If the table has only one column, a title above it looks just like a row with a node's name. So in
-        # that case, a line is taken for a title only if it starts with a capital letter and there is an empty
-        # row just above the header.
+        # In a table with one column, a title looks just like a node's row. Two signs together mark it as a title: it
+        # starts with a capital letter, and a blank line precedes the header.
         is_title = line.startswith(("#", "sep=")) or (columns == 1 and is_apart and line.lstrip('"')[:1].isupper())
         if len(filled) == columns and not is_title:
             text.wrong(at, "this row is above the header of the table: remove it, or put it below if it is a node")

@@ -1,4 +1,6 @@
-"""The text of a nodes file, and where in it something is. Errors have the line and column of a mistake."""
+"""Reads a file that lists nodes (servers), and finds positions in its text, so that errors can give the
+line and column of a mistake.
+"""
 
 from __future__ import annotations
 
@@ -74,11 +76,14 @@ class NamedText:
         return self.find(key, 0 if after is None else after + 1, behind=r"""(?=["']?[ \t]*(?:[=.\]]|:(?!\d)))""")
 
     def find(self, word: str, start: int | None = 0, nth: int = 0, behind: str = "") -> int | None:
-        """Return the offset of the ``nth`` occurrence of a whole word in the file's text, searching from ``start``, or
-        None if there is none. Comments are skipped.
+        """Return the offset of ``word`` in this text, or None if it is not found. Only whole
+        words outside comments match.
+
+        The search begins at the offset ``start``, and skips the first ``nth`` matches. ``behind`` is a regular
+        expression that must match right after the word.
         """
-        # `nth` counts from 0. `behind` is a regular expression for what must follow the word. This search is needed to
-        # give positions in error messages, because the JSON and TOML parsers do not report where a value is.
+        # The JSON and TOML parsers do not report where a value is. To give its position in an error message, we
+        # have to search the raw text.
         masked = re.sub(r"(?m)(?<!\S)#.*$", lambda found: " " * len(found[0]), self.text)
         pattern = rf"(?<![\w-]){re.escape(word)}(?![\w-])" if word else "\"\"|''"
         found = list(re.compile(pattern + behind).finditer(masked, start or 0))
@@ -122,7 +127,7 @@ def read_text(path: str) -> NamedText:
     except OSError as error:
         raise Misuse(f"{path}: {error.strerror}") from None
     if len(data) > MAX_BYTES:
-        raise Misuse(f"{path}: a nodes file has {MAX_BYTES:,} bytes at most, and this one has more")
+        raise Misuse(f"{path}: this file is too large; a file that lists nodes may have {MAX_BYTES:,} bytes at most")
     for start, what in _NO_TEXT.items():
         if data.startswith(start):
             raise Misuse(f"{path}: {what}")

@@ -1,4 +1,4 @@
-"""Reads nodes files in TOML."""
+"""Parses TOML files that list nodes (servers)."""
 
 from __future__ import annotations
 

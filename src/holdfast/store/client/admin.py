@@ -41,7 +41,7 @@ _OPTIONS = replace(DEFAULTS, keep=False)
 
 
 class PlannedChange(NamedTuple):
-    """A planned change of the servers that keep the data of a store."""
+    """A plan to change which servers a key-value store uses, with the data that would have to move."""
 
     before: StoreMap
     after: Servers
@@ -75,14 +75,15 @@ class StoreAdmin:
         partitions: int = PARTITIONS,
         adopt: bool = False,
     ) -> StoreAdmin:
-        """Create a key-value store on the servers ``nodes``, and save its list of servers in the engine of ``client``.
+        """Create a key-value store on the servers ``nodes``. Its list of servers is saved on the backend that
+        ``client`` is connected to.
 
         All servers must answer, and none may belong to another store. If the creation fails, you can try again, with
         the same servers or with others.
 
-        With ``adopt``, take over the servers of an existing store together with their data. Use this if its list of
-        servers was lost, is to move to another engine, or has so far been hard-coded in programs. The names and all
-        numbers (such as ``replicas`` and ``partitions``) must be the same as before.
+        Pass ``adopt=True`` to register an existing store instead, and keep its data. Use this to replace a lost list of
+        servers, to move the list to another backend, or to stop hard-coding it in programs. The names of the servers
+        and all numbers, such as ``replicas`` and ``partitions``, must be the same as before.
         """
         map = StoreMap(name, secrets.token_hex(8), servers_of(nodes), replicas, write, read, partitions)
         admin = cls(client, name)
@@ -96,9 +97,9 @@ class StoreAdmin:
                 drive(cell.write(replace(map, store=cell.store or map.store, epoch=BEGUN)))
             elif replace(cell.map, store=map.store) != map:
                 raise Misuse(
-                    f"there is another store {name!r} here already, with different nodes or settings; to "
-                    "change its nodes, use holdfast store apply, and to change their URLs, use holdfast "
-                    "store set-url"
+                    f"there is another store {name!r} on this backend already, with different nodes or "
+                    "settings; to change its nodes, use `holdfast store apply`; to change their URLs, use "
+                    "`holdfast store set-url`"
                 )
             with admin._connect(cell.map) as access:
                 maintainer = StoreMaintainer(access)
@@ -167,11 +168,15 @@ class StoreAdmin:
         effort: float = EFFORT,
         told: Callable[[ChangeProgress], object] | None = None,
     ) -> StoreMap:
-        """Carry out a planned change of the store's servers, while the store stays in use.
+        """Carry out a planned change of the store's servers, while the store stays in use. Return the
+        store's new configuration.
 
-        Return the new store map (the list of servers). Without ``planned``, continue a change that was interrupted.
-        ``effort`` is the share of the time that copying may take, and ``told`` is called with the progress. Raise
-        `AcquireTimeout` if another process is changing the store.
+        Without ``planned``, continue a change that was interrupted.
+
+        ``effort`` throttles the copying: with ``effort=0.25``, it runs a quarter of the time and pauses for the rest.
+        ``told`` is a callback for progress reports.
+
+        Raise `AcquireTimeout` if another process is changing the store.
         """
         with self._open_cell() as cell, self._connect(cell.map) as access:
             mover = DataMover(access, cell, wall=wall, effort=effort, on_progress=told)
@@ -187,14 +192,14 @@ class StoreAdmin:
 
     @hide_variables
     def set_urls(self, urls: Mapping[str, str]) -> StoreMap:
-        """Change the URLs of some of the store's servers. ``urls`` maps node names to their new URLs.
+        """Change the URLs of some of the store's servers. ``urls`` maps the names of servers to their new URLs.
 
-        Use this if a server got a new address, DNS name or password. The nodes keep their data, and clients follow the
-        change. The servers must answer at their new URLs.
+        Use this if a server got a new address, DNS name or password. The servers keep their data, and clients
+        follow the change. Clients with a hard-coded list of servers are the exception: give them the ``nodes``
+        of the returned `StoreMap`.
 
-        Clients whose list of servers is hard-coded do not learn of the change: give them the ``nodes`` of
-        the returned `StoreMap`. Raise `Unavailable` if a server does not answer, and `Misuse` if it does not
-        have the data of its node.
+        Raise `Unavailable` if a server does not answer at its new URL. Raise `Misuse` if the server found there does
+        not have the expected data.
         """
         if self._client is None:
             present = self.map
@@ -225,8 +230,10 @@ class StoreAdmin:
         takes more than ``timeout_s`` seconds.
 
         Call this between the restarts of two servers. It waits until all servers answer and have all their data, and
-        copies missing data to them. ``told`` is a progress callback. It receives a dict of the servers that are not
-        ready, each with the reason, whenever these change.
+        copies missing data to them.
+
+        To follow the progress, pass a callback as ``told=``. It gets a dict that maps each unready server to the
+        reason, and is called again when the servers or reasons change.
         """
 
         def kinds(unready: Mapping[str, str]) -> dict[str, str]:
@@ -254,8 +261,8 @@ class StoreAdmin:
     def status(self, *, passive: bool = False) -> StoreStatus:
         """Return the status of the store and of each of its servers.
 
-        With ``passive``, this changes nothing on the servers. Otherwise it first carries out urgent maintenance, as
-        each client does when it connects.
+        By default this first does the quick maintenance that every client does on connecting, such as marking servers
+        that have missed writes. Pass ``passive=True`` to change nothing on the servers.
         """
         map = self.map
         with self._connect(map, checks=not passive) as access:
@@ -266,10 +273,10 @@ class StoreAdmin:
     def repair(self, *, accept_lost: bool = False) -> int:
         """Compare the replicas on the store's servers, and copy missing data to the servers that lack it.
 
-        Return the number of key partitions whose replicas differed.
+        Keys are compared in groups, called partitions. Return the number of partitions whose replicas differed.
 
         A server that has lost its data normally stays out of service until enough other servers are available to
-        restore it. With ``accept_lost``, it returns to service anyway, and acknowledged writes may be lost.
+        restore it. Pass ``accept_lost=True`` to put it back into service anyway. Acknowledged writes may then be lost.
         """
         map = self.map
         with self._connect(map) as access:
@@ -297,8 +304,8 @@ class StoreAdmin:
     @contextmanager
     def _connect(self, map: StoreMap, *, checks: bool = True) -> Generator[RunningStore]:
         """Connect to the servers of a store, and disconnect at the end of the ``with`` block."""
-        # Unless `checks` is False, the state of each server is checked, and urgent maintenance is
-        # done, before the block starts.
+        # Unless `checks` is False, connecting also probes each server and does quick maintenance, such as marking
+        # servers that have missed writes.
         access = RunningStore(map, _OPTIONS, None, founds=False, checks=checks)
         try:
             yield access

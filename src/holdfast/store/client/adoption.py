@@ -1,10 +1,15 @@
-"""Takes over the nodes of a store with their data, after its list of nodes was lost or is to be in another engine.
+"""Rebuilds the configuration of an existing key-value store from its nodes (servers), without touching their data.
 
-A list in the code of programs gets into an engine the same way. Programs can use the store with that list until its
-nodes are changed.
+This is what ``holdfast store create --adopt`` does. A store's configuration is normally saved on a lock backend.
+Adoption saves it there anew, in three situations:
 
-The nodes know the store's ID, the epoch and their own names, but not the rest of the map. So the user gives that again,
-and the stored records show whether it is right.
+- The saved configuration was lost.
+- The configuration should move to another backend.
+- The list of nodes was hard-coded in programs until now. Those programs keep working until the
+  store's nodes are changed.
+
+Each node remembers only the store's ID, the version number of the configuration, and its own name. The user has to
+supply the rest, which is then checked against the keys on the nodes.
 """
 
 from __future__ import annotations
@@ -23,8 +28,10 @@ from .running import RunningStore
 
 
 async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
-    """Prepare to take over an existing store: return a copy of ``map`` (its list of nodes) with the store ID and the
-    epoch (version of the list) that are recorded on the nodes.
+    """Complete a configuration that the user has supplied for an existing store.
+
+    Return a copy of the configuration ``map``, with the store's ID and the configuration's version
+    number read from the nodes.
     """
     # This function raises `Misuse` if the nodes belong to different stores, or if a node holds keys that `map` does not
     # assign to it. It raises `Unavailable` if too few nodes answer.
@@ -35,8 +42,8 @@ async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
     stores = Counter(marker.store for marker in markers.values())
     if not stores:
         raise Misuse(
-            "there is nothing to adopt, because none of the given nodes has data of an existing store "
-            f"{map.name!r}: to create a new store, leave out --adopt"
+            "there is nothing to adopt: --adopt reuses the data of an existing store, but none of the given "
+            f"nodes has data of the store {map.name!r}; to create a new store, leave out --adopt"
         )
     if len(stores) > 1:
         raise Misuse(
@@ -47,16 +54,16 @@ async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
     found = replace(map, store=next(iter(stores)), epoch=epoch, in_cell=True)
     if replace(found, in_cell=False).is_static and found.store != _static_id(map):
         raise Misuse(
-            "this store was created by programs that list these nodes in their code, and their settings "
-            "differ from the given ones: give the same names, weights, zones, quorum sizes and numbers of "
-            "replicas and partitions as those programs (for ShardedStore.cache, the defaults are --replicas "
-            "2 --write 1 --read 1)"
+            "cannot adopt this store with these settings, because it was created with different ones: give "
+            "the same node names, weights, zones, quorum sizes and numbers of replicas and partitions as in "
+            "the code that created it (if that code calls ShardedStore.cache, try --replicas 2 --write 1 "
+            "--read 1)"
         )
     for name, marker in markers.items():
         if not marker.belongs_to(name):
             raise Misuse(
-                f"the node {name} had another name when this store was last used: give each node the name that it "
-                "had then"
+                f"the server now given as node {name} had another name when this store was last used: give "
+                "each node the name that it had then"
             )
     for name in markers:
         await _check_records(access, found, name)

@@ -1,4 +1,4 @@
-"""When an asyncio store opens its connections, and what happens to them after a fork and at the end."""
+"""Manages the connections of the asyncio `ShardedStore`: opens them on first use, handles forks, and closes them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .state import StoreOptions
 
 
 class AsyncStoreBase(pickling.OneInProcess):
-    """The part of the asyncio `ShardedStore` that opens and closes its connections."""
+    """The base class of the asyncio `ShardedStore`. It opens and closes the connections to the store's servers."""
 
     # Each event loop gets its own connections. `map` is the list of the store's nodes; if it is None, the list is
     # fetched from the server that `client` is connected to.

@@ -1,4 +1,4 @@
-"""A store in use by the tasks of one event loop: its connections and its background tasks."""
+"""Holds the connections and background tasks that an asyncio client of the key-value store has in one event loop."""
 
 from __future__ import annotations
 
@@ -52,7 +52,11 @@ class AsyncRunningStore(StoreClientState):
         try:
             await self._maintainer.begin()
         except HoldfastError as error:
-            log.info("store %s: the first check of its nodes is not complete: %s", self.map.name, error)
+            log.info(
+                "store %s: the health check of its nodes at startup failed, continuing without it: %s",
+                self.map.name,
+                error,
+            )
         self.check(self._maintainer.diagnosis)
         self._subscribe()
         if self.options.keep:

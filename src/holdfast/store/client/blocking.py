@@ -30,28 +30,32 @@ T = TypeVar("T")
 
 @explained
 class ShardedStore(StoreBase):
-    """A key-value store on many independent servers, which keeps each value on several servers.
+    """A replicated key-value store, which keeps each value on several independent servers, called nodes.
 
-    Any number of threads may use a store at a time. All threads share its connections. Keys are text or bytes,
-    values are bytes. The store connects when it is first used, so it may be created before a fork. Close it with
+    Keys are text or bytes, and values are bytes. Any number of threads may use a store at a time. Each event loop gets
+    its own connections. The store connects when it is first used, so it may be created before a fork. Close it with
     `close`, or use it in a ``with`` block.
 
-    ``nodes`` says which servers keep the values. For a fixed set of servers, pass a list of URLs (of Redis or Valkey
-    servers, or of files as ``sqlite:///…``), or a dict that maps names to such URLs or to `Server` objects. For a set
-    that can change, pass a client from `holdfast.connect`. The store then reads the list of nodes that
-    ``holdfast store create`` saved on that client's engine, and follows changes to it.
+    For a fixed set of servers, pass a list of URLs as ``nodes``, or a dict that maps names to URLs or `Server` objects.
+    A URL names a Redis or Valkey server, or a file as ``sqlite:///…``.
+
+    For a set of servers that can change, first save the list on a lock backend with ``holdfast store create``. Then
+    connect to that backend with `holdfast.connect`, and pass the client as ``nodes``. The store reads the saved list,
+    and follows changes to it.
 
     - ``replicas``: the number of nodes that keep each key (default 3).
     - ``write``, ``read``: how many of these nodes a write waits for, and how many a read asks (default 2 each). No read
       returns an old value if ``read + write > replicas``.
     - ``within_s``: the timeout for a whole operation, in seconds (default 2).
-    - ``try_s``: how many seconds an operation waits for any one node at most.
-    - ``spread``: read a key from the fastest of its nodes instead of always the first ones. This is for keys that are
-      read very often.
+    - ``try_s``: the timeout for a single node's reply, in seconds.
+    - ``spread``: read each key from its fastest replicas. By default, a key is always read from the same ones. Use this
+      for keys that are read very often.
     - ``max_ejected``: the largest fraction of nodes that may be avoided at a time for not answering (default 0.5).
-    - ``keep``: let this process help to repair nodes that missed writes (default True).
-    - ``local``: how many values to cache in this process after reading them (default 0). A cached value is dropped when
-      Redis reports a write to it, a moment after that write, or at the latest after ``local_s`` seconds (default 10).
+    - ``keep``: whether this process helps with the store's upkeep, by repairing nodes that
+      missed writes (default True).
+    - ``local``: how many values to cache in this process after reading them (default 0). Redis reports each
+      write a moment after it happens, and the cached value is then dropped. No value is cached longer than
+      ``local_s`` seconds (default 10).
     - ``fail_fast``: once an operation has timed out on some nodes, other operations that need them raise `Unavailable`
       at once, until the nodes answer again (default False).
 
@@ -100,11 +104,12 @@ class ShardedStore(StoreBase):
     def cache(
         cls, nodes: Iterable[str] | Mapping[str, str | Server], *, name: str = "cache", **options: Any
     ) -> ShardedStore:
-        """Return a store for values that can be computed again.
+        """Return a store that is set up as a cache, for values that can be computed again.
 
-        Each value is kept on two servers, and each operation waits for one of them, which takes a single round trip. A
-        read may return an old value for a moment, and a value can be lost when a server dies. ``options`` are those of
-        `ShardedStore`.
+        Each value is kept on two servers. An operation needs a reply from only one of the two, so it takes a single
+        round trip. A read may return an old value for a moment, and a value can be lost when a server dies.
+
+        Other keyword arguments are passed on to `ShardedStore`.
         """
         servers = servers_of(nodes)
         return cls(servers, name=name, replicas=min(2, max(1, len(servers))), write=1, read=1, **options)
@@ -117,17 +122,20 @@ class ShardedStore(StoreBase):
     def get(self, key: Key, *, token: int | HasToken | None = None) -> bytes | None:
         """Return the value of ``key``, or None if there is none.
 
-        If you pass a lease or its fencing token as ``token``, later writes with an older token are refused. Raises
-        `StaleToken` if the key was read or written with a newer one.
+        To fence off earlier holders of a lock, pass your lease or its fencing token as ``token=``. The store records
+        the token for this key, and from then on refuses writes with an older one. Raises `StaleToken` if the key was
+        already read or written with a newer token.
         """
         running = self._running or self._open()
         return _run(running, running.operations.get, key, token)
 
     def entry(self, key: Key, *, token: int | HasToken | None = None) -> Entry | None:
-        """Return the value of ``key`` with its version and the time at which it expires, or None if there is no value.
+        """Return the value of ``key`` with its version and expiry time, or None if there is no value.
 
-        `cas` needs the version. If you pass a lease or its fencing token as ``token``, later writes with an older token
-        are refused.
+        Use the version for a compare-and-set with `cas`.
+
+        To fence off earlier holders of a lock, pass your lease or its fencing token as ``token=``. The store records
+        the token for this key, and from then on refuses writes with an older one.
         """
         running = self._running or self._open()
         return _run(running, running.operations.entry, key, token)
@@ -163,18 +171,22 @@ class ShardedStore(StoreBase):
         _run(running, running.operations.delete, key)
 
     def delete_many(self, keys: Iterable[K]) -> None:
-        """Delete many keys. This takes far fewer requests than a `delete` for each key, and is not atomic either."""
+        """Delete many keys, with far fewer requests than a `delete` for each. This is not atomic: after an error, only
+        some of the keys may be gone.
+        """
         running = self._running or self._open()
         _run(running, running.operations.delete_many, keys)
 
     def update(
         self, key: Key, change: Callable[[bytes | None], bytes | None], *, ttl_s: float | KeepTtl | None = "keep"
     ) -> bytes | None:
-        """Replace the value of ``key`` by the result of ``change(value)`` in one atomic step, and return the new value.
+        """Atomically replace the value of ``key`` by the result of ``change(value)``, and return the new value.
 
         ``change`` gets None if there is no value. If it returns None, nothing is written. It may be called several
-        times, and has to be quick. By default the new value expires when the present one would. In a cache, the step is
-        atomic except for a few seconds after a node has failed or come back.
+        times, and has to be quick. The key keeps its expiry time unless you pass ``ttl_s=``.
+
+        A store made by `ShardedStore.cache` has a weaker guarantee. For a few seconds after a server fails or comes
+        back, concurrent updates may overwrite each other.
         """
         running = self._running or self._open()
         return _run_update(running, running.operations.update, key, change, ttl_s)
@@ -182,15 +194,17 @@ class ShardedStore(StoreBase):
     def incr(self, key: Key, by: int = 1, *, ttl_s: float | None = None) -> int:
         """Atomically add ``by`` to the integer stored under ``key``, and return the new value.
 
-        A missing key counts as 0, and then expires ``ttl_s`` seconds after this call (by default, never). An existing
-        key keeps its expiry time. The number is stored as text, such as ``b"17"``. In a store made by
-        `ShardedStore.cache`, the increment is atomic except for a few seconds after a server has failed or come back.
+        A missing key starts from 0. Pass ``ttl_s=`` to make such a new key expire after that many seconds. An existing
+        key keeps its expiry time. The number is stored as text, such as ``b"17"``.
+
+        A store made by `ShardedStore.cache` has a weaker guarantee. For a few seconds after a server fails or comes
+        back, increments may be lost.
         """
         running = self._running or self._open()
         return _run_update(running, running.operations.incr, key, by, ttl_s)
 
     def decr(self, key: Key, by: int = 1, *, ttl_s: float | None = None) -> int:
-        """Subtract ``by`` from the number in ``key`` in one atomic step, and return the difference."""
+        """Atomically subtract ``by`` from the integer stored under ``key``, and return the new value."""
         return self.incr(key, -whole_number("by", by), ttl_s=ttl_s)
 
     def scan(self, prefix: Key = b"") -> Iterator[bytes]:
@@ -250,17 +264,16 @@ class ShardedStore(StoreBase):
     def restore(
         self, items: bulk.Items, *, replace: bool = False, revive: bool = True, dry_run: bool = False
     ) -> Restored:
-        """Write exported values back into the store. Return how many were written.
+        """Write exported values back into the store. Return how many were written, and how many were skipped.
 
         ``items`` is the result of `export`, or any iterable of `StoredItem`. The values keep
         their exported expiry times.
 
-        Unless ``replace`` is set, a key that already has a value keeps it, even if that value is written during
-        the restore. With ``revive=False``, keys that were deleted within the last hour stay deleted. With
-        ``dry_run``, nothing is written.
+        By default, a restore never overwrites a value from an ordinary write, even one made while the restore runs. It
+        does overwrite values left by an earlier restore. So an interrupted restore can safely be run again.
 
-        An interrupted restore can be run again. It then replaces values that an earlier restore wrote, unless someone
-        else has written them since.
+        Pass ``replace=True`` to overwrite values from ordinary writes too. With ``revive=False``, keys that were
+        deleted within the last hour stay deleted. With ``dry_run=True``, nothing is written.
         """
         running = self._running or self._open()
         return drive(bulk.restore(running, items, CopyRules(replace, revive, dry_run)))
@@ -271,10 +284,10 @@ class ShardedStore(StoreBase):
         drive(bulk.delete_all(running))
 
     def put(self, key: Key, value: bytes, *, token: int | HasToken, ttl_s: float | None = None) -> None:
-        """Write the value of ``key`` as the holder of a lease.
+        """Write ``value`` to ``key``, protected by a fencing token.
 
-        ``token`` is the lease or its fencing token. Raises `StaleToken` if the key was read or written with a newer
-        token.
+        Pass the lease of the lock that you hold as ``token=``, or just its token number. Raises `StaleToken` if the key
+        was already read or written with a newer token.
         """
         running = self._running or self._open()
         _run(running, running.operations.put, key, value, token, ttl_s)
@@ -282,10 +295,12 @@ class ShardedStore(StoreBase):
     def cas(
         self, key: Key, value: bytes, *, version: Version | None, ttl_s: float | KeepTtl | None = "keep"
     ) -> Entry | None:
-        """Compare and set: write ``value`` to ``key`` only if the key still has the given ``version``.
+        """Compare and set: write ``value`` to ``key`` only if the key has not changed since you read it.
 
-        Take ``version`` from an `Entry` that you read earlier, or pass None to require that the key has no value. If
-        another write came first, write nothing and return None. By default, the key keeps its current expiry time.
+        As ``version=``, pass the version of the `Entry` that you read, or None to require that the key has no value.
+        Return the new `Entry` on success. If another write came first, write nothing and return None.
+
+        The key keeps its expiry time unless you pass ``ttl_s=``.
         """
         running = self._running or self._open()
         return _run(running, running.operations.cas, key, value, version, ttl_s)
@@ -299,11 +314,13 @@ class ShardedStore(StoreBase):
         lock: Client | None = None,
         wait_s: float = 10.0,
     ) -> bytes:
-        """Return the value of ``key``. If there is none, write and return the value that ``fill()`` returns.
+        """Return the value of ``key``. If there is none, compute it with ``fill()``, store it and return it.
 
-        If many threads ask for the same missing key, one of them calls ``fill`` and the others wait. To have only one
-        call among all processes, pass a client made by `holdfast.connect` as ``lock``. A thread that has waited for
-        ``wait_s`` seconds calls ``fill`` as well, so it must be safe if two calls run at the same time.
+        If many threads ask for the same missing key, one of them calls ``fill`` and the others wait. To extend this to
+        all processes, pass ``lock=client``, with a client from `holdfast.connect`.
+
+        A thread waits at most ``wait_s`` seconds, and then calls ``fill`` itself. So ``fill`` must be safe to
+        run twice at the same time.
         """
         fill = function_of("fill", fill)
         check_fill_options(lock, Client, wait_s)

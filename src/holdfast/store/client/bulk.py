@@ -1,4 +1,6 @@
-"""Work on all keys of a store, in steps that each take a moment: list, count, export, restore and delete them."""
+"""Bulk operations on the key-value store: listing, counting, exporting, restoring and deleting all its keys,
+one small batch at a time.
+"""
 
 from __future__ import annotations
 
@@ -49,12 +51,12 @@ class Restored(NamedTuple):
     were skipped for each reason.
     """
 
-    # `same` counts the values that the store already had. `kept` counts those that were skipped because the store has a
-    # different value for the key. `expired` counts those that had already expired.
-
     written: int = 0
+    # How many exported values were skipped because the store already had the same value.
     same: int = 0
+    # How many exported values were skipped because the store kept its own, different value.
     kept: int = 0
+    # How many exported values were skipped because they had already expired.
     expired: int = 0
 
 
@@ -75,7 +77,9 @@ class BulkAccess(ScanContext, Protocol):
         ...
 
     async def execute(self, operation: Operation[T]) -> T:
-        """Run an operation on the store's servers, and return its result."""
+        """Run ``operation``, a generator of requests to the key-value store's servers. Send each request, feed the
+        replies back, and return the generator's result.
+        """
         ...
 
     async def sleep(self, delay_s: float) -> None:
@@ -112,8 +116,9 @@ async def count_keys(store: BulkAccess, prefix: bytes) -> int:
 async def delete_all(store: BulkAccess) -> None:
     """Delete every key of the store.
 
-    Servers that do not answer are skipped, since other servers have the same keys. Raise `Unavailable` if so many do
-    not answer that a key may have been missed.
+    Each server is asked for its keys, and each key found is deleted on all its replicas. It does no harm if one server
+    cannot list its keys, since other replicas list the same ones. Raise `Unavailable` if too many servers are down to
+    be sure that every key was found.
     """
     silent: list[Unavailable] = []
     for name in store.map.servers:
@@ -173,7 +178,7 @@ async def restore(store: BulkAccess, items: Items, rules: CopyRules) -> Restored
     skipped. ``rules`` says which existing values may be overwritten.
     """
     if not isinstance(items, Iterable):  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise Misuse(f"restore() takes the items of export(), as an iterable, not {shown(items)}")
+        raise Misuse(f"restore() takes the items that export() returned, as an iterable, not {shown(items)}")
     writer = _BatchWriter(store, rules)
     for item in items:
         await writer.add(item)
@@ -181,7 +186,10 @@ async def restore(store: BulkAccess, items: Items, rules: CopyRules) -> Restored
 
 
 async def async_restore(store: BulkAccess, items: AsyncItems, rules: CopyRules) -> Restored:
-    """Write exported values into the store. They may come from an asynchronous iterator."""
+    """Write the ``items`` of an earlier export back into the store. They may come from an asynchronous iterator.
+
+    ``rules`` says which existing values may be overwritten.
+    """
     if not isinstance(items, AsyncIterable):
         return await restore(store, items, rules)
     writer = _BatchWriter(store, rules)
@@ -200,8 +208,9 @@ class _BatchWriter:
         self._total = Restored()
 
     async def add(self, given: object) -> None:
-        """Add an exported key and value to the current batch, and write the batch to the store if it is full. Raise
-        `Misuse` if ``given`` is not a valid exported item.
+        """Queue one item of an export for writing back into the store. Write the whole batch once it is full.
+
+        Raise `Misuse` if ``given`` is not a valid item, with a key, a value and an expiry time.
         """
         item = _checked(given)
         self._batch[item.key] = item
@@ -210,8 +219,8 @@ class _BatchWriter:
             await self.flush()
 
     async def flush(self) -> Restored:
-        """Write the collected values to the store. Return the running totals of the import, such as how many values
-        were written or had expired.
+        """Write the collected values to the store. Return the counts for all batches so far: how many values were
+        written, and how many were skipped for each reason.
         """
         items, self._batch, self._size = self._batch.values(), {}, 0
         now_ms, node_ms = self._store.now_ms(), self._store.time.node_ms
@@ -252,8 +261,8 @@ async def delete_copies(
     Only keys that start with ``prefix`` are considered. The function ``gone`` takes a batch of keys and returns
     those that have disappeared.
     """
-    # `gone` takes a batch of keys, and returns those that the source Redis server no longer has. Values that the
-    # store's own clients have written are kept. With `dry`, keys are counted but not deleted.
+    # Scan only the keys whose current value came from an import. A key that an application has written to the store
+    # since then must not be deleted. With `dry`, keys are only counted.
     scan, count = KeyScan(store, prefix, copied=True), 0
     while not scan.done:
         page = await next_page(store, scan)

@@ -1,4 +1,6 @@
-"""The findings of `holdfast doctor --store`: whether a store's nodes keep what they acknowledge."""
+"""The checks behind `holdfast doctor --store`, which test whether the servers of a key-value store
+could lose acknowledged writes.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""The file format of ``holdfast store export``: lines of JSON, each with a key, its value and when it expires.
+"""Reads and writes the file format of ``holdfast store export``. Each line is a JSON object with a key, its
+value and its expiry time.
 
-Keys and values that are no text are written in base64, as ``key64`` and ``value64``. The first line has the layout, and
-the last one the number of keys, so that a file that was cut off is noticed.
+Binary keys and values are written in base64, in the fields ``key64`` and ``value64``. The first line gives the version
+of the format. The last line gives the number of keys, so that a truncated file can be detected.
 """
 
 from __future__ import annotations
@@ -63,7 +64,8 @@ def from_lines(lines: Iterable[bytes]) -> Iterator[StoredItem]:
     if total != count:
         raise Misuse(
             f"the export was cut off, or changed: it has {count} keys, but its last line, which states the "
-            f"number of keys, {'is missing' if total is None else f'says {total}'}; all {count} keys were read"
+            f"number of keys, {'is missing' if total is None else f'says {total}'}; this showed only after "
+            f"all {count} keys were read, so some may have been imported already"
         )
 
 

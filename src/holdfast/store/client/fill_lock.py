@@ -1,10 +1,12 @@
-"""Lets one process at a time compute a missing value, by a lock on an engine.
+"""A distributed lock that lets only one process compute a value that is missing from the key-value store.
 
-The lock only spares work. So while the engine does not answer, callers go on without the lock. Only the first of them
-waits for the engine. After that, one caller in `RETRY_S` seconds tries it again, for a moment.
+The lock only avoids duplicate work, so callers can safely go on without it. They do so while the lock
+server is down. Only the first caller waits for the server to time out. After that, one caller makes a quick
+attempt every `RETRY_S` seconds.
 
-Callers wait for the one that has the lock, however long it computes. If it fails, the next one tries. Those that still
-wait some seconds later go on without the lock, so that they do not all fail one after the other.
+While one process computes the value, the others wait for it, up to their own timeout. If it fails, the next one gets
+the lock. Callers that are still waiting a few seconds later go on without the lock. Otherwise they might all queue up
+just to fail one after the other.
 """
 
 from __future__ import annotations
@@ -38,11 +40,12 @@ _retry_at: weakref.WeakKeyDictionary[Client | AsyncClient, float] = weakref.Weak
 
 
 def _first_wait_s(client: Client | AsyncClient, wait_s: float) -> float | None:
-    """Return the timeout in seconds for the first attempt to acquire a fill lock, which lets only one process compute a
-    value that is missing from the store.
+    """Return the timeout in seconds for a first attempt to take the lock under which a missing value is computed.
 
-    If the lock server has recently failed to answer, return None: the caller should go on without the lock. Once a
-    retry of that server is due, return 0, for a single attempt without waiting.
+    Normally this is `REACH_S`, or ``wait_s`` if that is less.
+
+    While the lock server is known to be down, return None: the caller should go on without the lock. But once every
+    `RETRY_S` seconds, return 0, so that one caller checks whether the server is back.
     """
     retry_at = _retry_at.get(client)
     if retry_at is None:
@@ -70,18 +73,15 @@ class _Wait:
         self.timeout_s = first_wait_s
 
     def goes_on(self, queue: Snapshot) -> bool:
-        """Return whether to keep waiting for another process to compute a value that is missing from the store,
-        rather than compute it here.
+        """Return True to keep waiting for another process to compute a missing value, or False to compute it here.
 
-        That process holds a lock while it computes. This method is called each time that an attempt to
-        acquire that lock times out.
+        That process holds a lock while it computes. Call this after each attempt to acquire the lock has timed out.
+        ``queue`` is a current snapshot of the lock's holders and waiters.
         """
-        # `queue` is a snapshot of that lock's holders and waiters, and so shows which process
-        # is computing the value now.
         now = monotonic()
         if now < self._began + self.timeout_s / 2:
-            # The attempt to acquire the lock failed before even half of its timeout had passed. That happens only if
-            # the caller already holds the lock, so waiting any longer would deadlock.
+            # The attempt gave up long before its timeout. `acquire` does that only when it sees that the caller already
+            # holds the lock, so further waiting would deadlock.
             return False
         holder = max((claim.token for claim in queue.admitted), default=self._holder)
         if now >= self._until or self._holder not in (None, holder):

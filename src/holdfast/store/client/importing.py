@@ -1,4 +1,6 @@
-"""Copies the keys of a Redis server into a store while programs use both, and checks the result."""
+"""Copies the keys of a Redis server into holdfast's replicated key-value store, and checks the result. Applications can
+keep using both during the copy.
+"""
 
 from __future__ import annotations
 
@@ -28,12 +30,14 @@ class ImportProgress(NamedTuple):
 class ImportReport(NamedTuple):
     """The result of importing a Redis server's keys into a store.
 
-    An import reads all keys in several passes. ``first`` has the counts of the first pass. ``last`` has those of the
-    final pass, which checks the copies: ``last.written`` counts the values that had changed and were copied again.
+    An import goes through all keys more than once. ``first`` has the counts of the first pass. ``last`` has those of
+    the final pass, which checks the copies: ``last.written`` counts the values that had changed and were copied again.
 
-    ``left_out`` maps each kind of key that was not copied to the number of such keys and some of their names.
-    ``deleted`` counts the imported keys that were deleted (or would be, in a dry run) because the Redis
-    server no longer has them.
+    ``left_out`` describes the keys that were not copied. It maps each reason to the number of
+    such keys and a few examples.
+
+    ``deleted`` counts the imported keys that were deleted because the Redis server no longer has them. In a dry run, it
+    counts those that would be.
     """
 
     first: Restored
@@ -61,9 +65,12 @@ def import_redis(
     The import makes repeated passes over all keys, until a pass finds no more changes or the limit on passes is
     reached. If it is interrupted, you can start it again, and it copies only what is missing.
 
-    Values that the store's own clients have written are not overwritten, unless ``replace`` is set. With ``delete``,
-    keys from an earlier import are deleted if the Redis server no longer has them. With ``dry_run``, there is only one
-    pass, and nothing is written. ``told`` is a callback that receives progress reports.
+    The keyword arguments are:
+
+    - ``replace``: also overwrite values that the store's own clients have written.
+    - ``delete``: delete keys from an earlier import if the Redis server no longer has them.
+    - ``dry_run``: make only one pass, and write nothing.
+    - ``told``: a callback for progress reports.
     """
     first, done = None, Restored()
     left_out: dict[str, tuple[int, list[bytes]]] = {}

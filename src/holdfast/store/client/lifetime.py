@@ -1,4 +1,6 @@
-"""When a blocking store opens its connections, and what happens to them after a fork and at the end of the process."""
+"""Manages the connections of the synchronous `ShardedStore`: opens them on first use, handles forks, and closes
+them when the process exits.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +23,9 @@ from .state import StoreOptions
 
 
 class StoreBase(pickling.OneInProcess):
-    """The part of the blocking `ShardedStore` that opens and closes its connections."""
+    """The base class of the synchronous (non-async) `ShardedStore`. It opens and closes the
+    connections to the store's servers.
+    """
 
     # All threads of the process share the connections. `map` describes the store's servers. If it is None, that
     # description is loaded from the lock server that `client` is connected to.

@@ -1,4 +1,6 @@
-"""The time by which values expire: that of a store's nodes, so that clients whose clocks are wrong agree on it."""
+"""Estimates the clock of the key-value store's servers. Expiry times follow that clock, so clients agree on them even
+if their own clocks are wrong.
+"""
 
 from __future__ import annotations
 
@@ -34,11 +36,15 @@ class NodeTime:
         return int((self._wall() + self._ahead_s) * 1000)
 
     def own_s(self, node_ms: int) -> float:
-        """Convert a time of the store's servers to this machine's clock, in seconds since 1970."""
+        """Convert a timestamp from the clock of the store's servers to this machine's clock. ``node_ms`` is in
+        milliseconds since 1970, and the result is in seconds.
+        """
         return node_ms / 1000 - self._ahead_s
 
     def node_ms(self, own_s: float) -> int:
-        """Convert a time of this machine's clock to that of the store's servers, in milliseconds since 1970."""
+        """Convert a timestamp from this machine's clock to the clock of the store's servers. ``own_s`` is in seconds
+        since 1970, and the result is in milliseconds.
+        """
         return round((own_s + self._ahead_s) * 1000)
 
     @property

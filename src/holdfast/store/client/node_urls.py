@@ -1,4 +1,6 @@
-"""Changes the URLs of a store's nodes: a server got another address, name or password, and still has its data."""
+"""Changes the URL of a server in the key-value store. This is needed when a server keeps its data, but gets a new
+address, host name or password.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +21,11 @@ from .running import RunningStore
 
 
 class CheckedServer(NamedTuple):
-    """The result of checking the server behind a new URL, when the URL of one of a store's nodes is changed.
+    """What was found at the new URL of one of a store's servers.
 
-    ``marker`` is the status record stored on that server. ``moved`` says whether the node's address has changed, and
-    ``restarted`` whether the server has restarted since the record was written.
+    ``marker`` is the record that every server keeps about its own identity and state. ``moved`` says
+    whether the server's address differs from the old one. ``restarted`` says whether the server has
+    restarted since ``marker`` was written.
     """
 
     marker: NodeMarker
@@ -31,11 +34,13 @@ class CheckedServer(NamedTuple):
 
 
 async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -> dict[str, CheckedServer]:
-    """Connect to the new URLs in ``changed``, and check that each leads to the server that holds
-    the data of that store node.
+    """Check that servers of a store still have their data at their new URLs. Return what was found, by server name.
 
-    Raise `Unavailable` if a server does not answer. Raise `Misuse` if it holds other data, or if a different server is
-    still running at the node's old URL, because clients could then write to both.
+    ``changed`` maps the names to the servers with their new URLs. ``map`` is the store's old configuration, and
+    ``access`` holds the connections.
+
+    Raise `Unavailable` if a server does not answer, and `Misuse` if it holds other data. Also raise `Misuse` if a
+    different server is still running at the old URL, because clients could then write to both.
     """
     moved = {name for name, server in changed.items() if address(server.url) != address(map.servers[name].url)}
     before = await _running_servers(access, map, moved)
@@ -49,25 +54,27 @@ async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -
         former, present = before.get(name), access.servers.identities.get(name)
         if former is not None and (present is None or former.run_id != present.run_id):
             raise Misuse(
-                f"the former server of the node {name} still runs at "
-                f"{':'.join(address(map.servers[name].url))}: stop it first, because clients that still use "
-                "it would make writes that the new server never gets"
+                f"the node {name} is getting a new server, but its old server still runs at "
+                f"{':'.join(address(map.servers[name].url))}: stop it first, or clients may keep writing to "
+                "it, and the new server would miss those writes"
             )
         found[name] = CheckedServer(marker, name in moved, restarted=marker.run_id != reply.run_id)
     return found
 
 
 async def adopt_servers(access: RunningStore, map: StoreMap, checked: Mapping[str, CheckedServer]) -> None:
-    """Tell all servers of a store that some of their URLs have changed. ``map`` is the updated list of servers.
+    """Tell all servers of a store that some of their URLs have changed. Mark those that may
+    have missed writes for repair.
 
-    ``checked`` describes the servers that were found at the new URLs. Those that may have missed
-    writes are marked for repair.
+    ``access`` holds the connections, and ``map`` is the updated list of servers. ``checked`` is the result of
+    `check_servers`: for each new URL, whether the server there has moved or restarted.
     """
-    # Send each server an empty write, which carries the new version number of the server list. Other clients then learn
-    # from the servers that the list has changed. After that, mark servers that have moved for repair: their data may
-    # have been copied to the new address while clients were still writing.
     access.use_map(map)
+    # Every write carries the version number of the server list. Send each server an empty write, so that it can tell
+    # other clients that the list has changed.
     await access.execute(send_all({name: [WriteRecords(map.origin, [])] for name in map.servers}))
+    # A server at a new address may have been copied there while clients were still writing to the original. It could
+    # lack those writes, so mark it as needing repair.
     for name, server in checked.items():
         if server.moved and not server.restarted and server.marker.state == SERVING:
             await fall_behind(access, map, name, server.marker.incarnation)
@@ -84,8 +91,8 @@ async def _running_servers(access: RunningStore, map: StoreMap, names: set[str])
 def _refuse_copy(name: str, former: str) -> None:
     if os.path.exists(former):
         raise Misuse(
-            f"the database file of the node {name} is still at {former}, its old location: move the file to "
-            "the new location instead of copying it"
+            f"the database file of the node {name} is still at {former}, its old location, and there must not "
+            "be two copies: move the file to the new location instead of copying it"
         )
 
 
@@ -113,7 +120,7 @@ def _marker_of(map: StoreMap, name: str, server: Server, reply: ProbeReply) -> N
         )
     if not marker.belongs_to(name):
         raise Misuse(
-            f"the server at {where} has the data of another node of this store, not of the node {name}: check the "
-            "URL given for that node"
+            f"the server at {where} has the data of another node of this store: check the URL that you gave "
+            f"for the node {name}"
         )
     return marker

@@ -1,6 +1,7 @@
-"""The operations that users of a store call. `blocking` and `aio` run them on their connections.
+"""The key-value store's operations, such as get and set, in a form that the synchronous and asyncio clients share.
 
-Each method checks its arguments, and returns an `Operation`.
+The methods do no I/O. Each checks its arguments and returns an `Operation`, a generator that yields requests and is
+sent the replies. The clients in the modules `blocking` and `aio` do the sending.
 """
 
 from __future__ import annotations
@@ -51,18 +52,19 @@ class Entry(NamedTuple):
 
 
 class StoreOperations:
-    """The operations of a store, such as `get` and `set`, with checks of their arguments."""
+    """The operations of a store, such as `get` and `set`, with checks of their arguments.
 
-    # In all methods, `until` is the operation's deadline on the monotonic clock. If the constructor's argument `spread`
-    # is true, reads favour the fastest replicas; otherwise a key is always read from the same ones. Its argument
-    # `own_s` is a function that converts a server's time in milliseconds to this machine's time in seconds.
+    Each operation takes a deadline, ``until``, on the monotonic clock.
+    """
 
     def __init__(
         self,
         registers: RegisterProtocol,
         health: NodeHealth,
         *,
+        # If true, reads favour the fastest replicas. Otherwise a key is always read from the same ones.
         spread: bool,
+        # Converts an expiry time from the servers' clock, in milliseconds, to this machine's clock, in seconds.
         own_s: Callable[[int], float] = lambda node_ms: node_ms / 1000,
     ) -> None:
         self._registers, self._spread, self._own_s = registers, spread, own_s
@@ -79,7 +81,8 @@ class StoreOperations:
 
     def entry(self, until: float, key: Key, token: int | HasToken | None) -> Operation[Entry | None]:
         """Read ``key`` from the store, and return an `Entry` with its value and version, or None if it has no value.
-        ``until`` is the deadline.
+
+        ``until`` is the deadline for the read. ``token`` is an optional fencing token.
         """
         # If a fencing token is given, the read also makes the store refuse later writes to this key with a lower token.
         return self._entry((yield from self._record(until, key, token)))
@@ -118,7 +121,7 @@ class StoreOperations:
         return self._registers.set(self._item(key, value, ttl_s), until)
 
     def delete(self, until: float, key: Key) -> Operation[WriteStamp]:
-        """Delete a key, whether or not it has a value."""
+        """Delete ``key`` from the store. A missing key is not an error. ``until`` is the deadline for the operation."""
         return self._registers.set(WriteItem(validation.key_of(key), None), until)
 
     def set_many(self, until: float, values: Mapping[K, bytes], ttl_s: float | None) -> Operation[None]:
@@ -163,7 +166,11 @@ class StoreOperations:
         return record and record.value
 
     def incr(self, until: float, key: Key, by: int, ttl_s: float | None) -> Operation[int]:
-        """Add ``by`` to the number in a key, and return the sum."""
+        """Add ``by`` to the integer stored under ``key``, and return the new value. ``until`` is the
+        deadline for the operation.
+
+        A missing key is created with the value ``by``, and expires after ``ttl_s`` seconds if that is given.
+        """
         data, by = validation.key_of(key), validation.whole_number("by", by)
         validation.expires_ms(ttl_s, 0)  # raises for a bad value before anything is sent
 
@@ -179,7 +186,11 @@ class StoreOperations:
     def put(
         self, until: float, key: Key, value: bytes, token: int | HasToken, ttl_s: float | None
     ) -> Operation[WriteStamp]:
-        """Write the value of a key under a fencing token. Raise `StaleToken` if the key was used with a higher one."""
+        """Write ``value`` to ``key``, protected by the fencing token ``token``. ``until`` is the
+        deadline for the operation.
+
+        Raise `StaleToken` if the key was already read or written with a higher token.
+        """
         return self._registers.put(self._item(key, value, ttl_s), validation.token_of(token), until)
 
     def cas(
@@ -269,7 +280,10 @@ class CachedOperations(StoreOperations):
         return {key: value for key, value in found.items() if value is not None}
 
     def set(self, until: float, key: Key, value: bytes, ttl_s: float | None) -> Operation[WriteStamp]:
-        """Write ``value`` under ``key`` in the store, and then remove the key from this process's local cache."""
+        """Write ``value`` under ``key`` in the store, and then remove the key from this process's local cache.
+
+        ``until`` is the deadline for the write. ``ttl_s`` is how long the value lives.
+        """
         return self._then_drop((key,), super().set(until, key, value, ttl_s))
 
     def delete(self, until: float, key: Key) -> Operation[WriteStamp]:
@@ -277,7 +291,10 @@ class CachedOperations(StoreOperations):
         return self._then_drop((key,), super().delete(until, key))
 
     def set_many(self, until: float, values: Mapping[K, bytes], ttl_s: float | None) -> Operation[None]:
-        """Write the values of several keys. If that fails, some of the values may have been written."""
+        """Write the values of several keys. If that fails, some of the values may have been written.
+
+        ``until`` is the deadline for the writes. ``ttl_s`` is how long the values live.
+        """
         return self._then_drop(values, super().set_many(until, values, ttl_s))
 
     def delete_many(self, until: float, keys: Iterable[K]) -> Operation[None]:
@@ -310,6 +327,9 @@ class CachedOperations(StoreOperations):
     ) -> Operation[Entry | None]:
         """Compare and set: write ``value`` only if ``key`` still has this ``version``. Return the new entry, or
         None if nothing was written.
+
+        ``until`` is the deadline for the write. ``ttl_s`` is how long the value lives, or "keep" to leave
+        its expiry time unchanged.
         """
         # A `version` of None means that the key must have no value.
         return self._then_drop((key,), super().cas(until, key, value, version, ttl_s))

@@ -1,4 +1,6 @@
-"""Reads the strings in a Redis server, to copy them into a store while programs use both."""
+"""Reads the keys of type string from a live Redis server, so that they can be imported into
+holdfast's key-value store.
+"""
 
 from __future__ import annotations
 
@@ -82,8 +84,8 @@ class RedisSource:
         return [key for key, kind in zip(keys, kinds, strict=True) if kind != b"string"]
 
     def unread(self) -> list[str]:
-        """Return messages for the user about keys that this import from Redis does not cover: those in other databases,
-        and those on other nodes of a cluster.
+        """Return warnings about keys that will not be read from this Redis server: those in its other databases, and
+        those on other nodes of its cluster.
         """
         try:
             info = b"".join(self._ask([pack("INFO", "keyspace"), pack("INFO", "cluster")])).decode()
@@ -104,7 +106,11 @@ class RedisSource:
             self._connection.close()
 
     def _read(self, keys: Sequence[bytes], page: SourcePage) -> int:
-        """Read the values of some keys from the Redis server."""
+        """Read the values of ``keys`` from the Redis server, and add them to the result ``page``. Return
+        their total size in bytes.
+
+        Keys that cannot be imported are added to ``page.left_out``, each with the reason.
+        """
         page.left_out.extend((key, OWN) for key in keys if key.startswith(CHANNELS.encode()))
         keys = [key for key in keys if not key.startswith(CHANNELS.encode())]
         replies = self._ask([command for key in keys for command in (pack("PTTL", key), pack("GET", key))])

@@ -1,4 +1,4 @@
-"""A store in use by the threads of one process: its connections and its background threads."""
+"""Holds the connections and background threads that a synchronous client of the key-value store has in one process."""
 
 from __future__ import annotations
 
@@ -48,8 +48,8 @@ class RunningStore(StoreClientState):
         checks: bool = True,
     ) -> None:
         """Connect to the servers of a store."""
-        # If `founds` is true, this client may initialize a new store on empty servers. If `checks` is false, it neither
-        # checks nor modifies the servers.
+        # `founds` allows this client to found a new store, that is, to initialize one on empty servers. If `checks` is
+        # false, the client skips its startup health check of the servers, and so changes nothing on them.
         super().__init__(map, options, asynchronous=False)
         self.link = StoreLink(self.servers, self._newer_map)
         self.flights = SingleFlight()
@@ -71,8 +71,8 @@ class RunningStore(StoreClientState):
             self._start_thread("map", lambda: self._follow_map(watch))
 
     def _check_nodes(self) -> None:
-        """Probe the state of all servers of the key-value store when this client connects, and
-        do any urgent maintenance.
+        """Probe all servers of the key-value store when this client connects. Also do quick maintenance, such as
+        marking servers that have missed writes.
         """
         # Raises `Misuse` if the servers cannot be used for this store, for example because they belong to another one.
         try:
@@ -131,8 +131,8 @@ class RunningStore(StoreClientState):
         """Return the store map (the list of the store's servers), reloading it first if its
         version is below ``epoch``.
         """
-        # `epoch` is the version of the server list that one of the servers has reported. If reloading the list
-        # fails, the old one is returned.
+        # A server has reported that the list of servers is now at version `epoch`. If our copy is older, try to reload
+        # it, but keep the old copy if that fails.
         if self.map.epoch < epoch:
             try:
                 drive(self.refresh_map())
@@ -161,8 +161,8 @@ class RunningStore(StoreClientState):
         except HoldfastError as error:
             if not self._closing.is_set():
                 log.warning(
-                    "store %s: this client no longer learns when its nodes are changed, because watching the "
-                    "list of nodes failed: %s",
+                    "store %s: this client no longer learns about changes to the store's nodes, because "
+                    "watching the list of nodes failed: %s",
                     self.map.name,
                     error,
                 )

@@ -1,12 +1,18 @@
-"""Goes through the keys of a store page by page, while the store is in use.
+"""Lists the keys of the replicated store page by page, while the store is in use.
 
-Each acknowledged write is on some of the nodes of its partition, so the scan reads so many of them that it cannot miss
-one. Only in a cache it goes on with fewer. The nodes are read one after the other, and the keys of each page are looked
-up on the nodes that come later. A key on which they all agree is left to the last of them, so each key comes once. If
-they differ, the newest record decides at once, and the key is remembered and skipped on the later nodes.
+Keys are grouped into partitions, and each partition is kept on several nodes. An acknowledged write may have reached
+only some of these. The scan therefore reads enough nodes of each partition to see every such write. If too few are
+available, it fails, unless the store is set up as a cache.
 
-If a node fails meanwhile, or the data of a partition move away from it, that partition is read again from the others,
-and its keys may come twice.
+The nodes are scanned one after the other. To report each key only once, the scan also looks up each page's keys
+on the nodes still to come:
+
+- If they all have the same version, the key is skipped for now. The last node reports it.
+- If the versions differ, the newest one decides right away whether the key exists. The scan remembers the key, and
+  skips it on the later nodes.
+
+A node may fail during the scan, or a partition may move away from it. That partition is then read again from other
+nodes, and its keys may be reported twice.
 """
 
 from __future__ import annotations
@@ -103,11 +109,12 @@ class KeyScan:
         return KeyPage(self._listed(found, later))
 
     def _listed(self, found: Mapping[RecordKey, Record], later: Mapping[RecordKey, list[Record]]) -> list[RecordKey]:
-        """Return the keys that a scan of the whole store should report from ``found``, a page of records read from one
-        server. Deleted and expired keys are left out.
+        """Return which keys to report from ``found``, a page of records that a scan has read from one server. Deleted
+        and expired keys are left out.
 
-        ``later`` has the copies of these records on servers that have not been scanned yet. If all those copies have
-        the same version as the one in ``found``, the key is skipped for now, so that the scan reports it only once.
+        ``later`` has the same keys' records on the servers that the scan will visit next. If they all have the same
+        version, the key is skipped here, because the last of those servers will report it. If the versions differ, the
+        newest one counts, and the key is not considered again.
         """
         now_ms, keys = self._context.now_ms(), list[RecordKey]()
         for key, head in found.items():
@@ -134,7 +141,8 @@ class KeyScan:
             if len(names) < (needed if map.strict else 1):
                 why = "; ".join(str(error) for error in self._failed.values())
                 raise Unavailable(
-                    f"store {map.name!r}: cannot list all keys, because too few nodes answer: {why or 'none is ready'}"
+                    f"store {map.name!r}: cannot list all keys, because too few nodes answer; state of the "
+                    f"nodes that are needed: {why or 'none is ready'}"
                 )
             for name in names:
                 chosen[name].add(partition)
@@ -180,10 +188,10 @@ class KeyScan:
         return page  # type: ignore[no-any-return]
 
     def _found_later(self, found: Mapping[RecordKey, Record]) -> Operation[dict[RecordKey, list[Record]]]:
-        """Look up the keys in ``found``, which this scan has just read from one server, on the
-        servers that it will scan later.
+        """Look up the keys in ``found`` on the servers that this scan has yet to visit. The scan needs this to
+        report each key only once.
 
-        Return a dict that maps each key to the records on those servers. The records have metadata only, and no values.
+        Return a dict that maps each key to its records on those servers. The records have metadata only, and no values.
         """
         asked: defaultdict[str, list[RecordKey]] = defaultdict(list)
         for name, partitions in self._reads[1:]:
@@ -210,7 +218,10 @@ class KeyScan:
         if marker is None or marker.state == markers.EMPTY:
             raise NodeFailed(name, f"node {name} lost its data")
         if marker.store != self._map.store:
-            raise Misuse(f"node {name} {markers.belongs_elsewhere(marker.store)}")
+            raise Misuse(
+                f"cannot list the keys of this store, because the server of node {name} "
+                f"{markers.belongs_elsewhere(marker.store)}"
+            )
         return marker.epoch
 
 

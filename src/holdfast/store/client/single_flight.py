@@ -1,7 +1,7 @@
-"""Lets one thread or task of this process at a time compute a missing value, while others wait for it.
+"""Lets only one thread or task compute a value that is missing from the key-value store, while the others wait for it.
 
-That only spares work: a caller that has waited long enough computes the value as well. `fill_lock` does the same for
-several processes.
+This only avoids duplicate work, and is no strict guarantee. A caller that has waited long enough computes the value as
+well. The module `fill_lock` does the same across processes.
 """
 
 from __future__ import annotations
@@ -71,8 +71,8 @@ class SingleFlight:
         """Return a context manager that lets only one thread at a time compute the missing value of ``key``. Other
         threads wait to enter the ``with`` block.
         """
-        # A thread waits at most `wait_s` seconds for its turn, and then runs the block anyway. It also stops waiting if
-        # the block has failed in another thread, which it checks every `RECHECK_S` seconds.
+        # Wait for the key's lock, but compute the value without it after `wait_s` seconds. Also go ahead without it if
+        # another thread's computation has raised an error, so that threads do not queue up just to fail in turn.
         data = key_of(key)
         with self._guard:
             found = self._locks.checkout(data, threading.RLock)
@@ -105,8 +105,8 @@ class AsyncSingleFlight:
         """Return an async context manager in which to compute the missing value of ``key``. Other tasks that enter it
         for the same key wait their turn, for at most ``wait_s`` seconds.
         """
-        # A waiting task stops waiting and runs the block anyway after `wait_s` seconds, or if another task's block has
-        # failed meanwhile. It checks for such a failure every `RECHECK_S` seconds.
+        # Wait for the key's lock, but compute the value without it after `wait_s` seconds. Also go ahead without it if
+        # another task's computation has raised an error, so that tasks do not queue up just to fail in turn.
         data = key_of(key)
         found = self._locks.checkout(data, asyncio.Lock)
         acquired, failures, until = False, found.failures, monotonic() + wait_s

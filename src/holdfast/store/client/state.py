@@ -1,4 +1,7 @@
-"""What a client of a store keeps while it is in use, except for its connections; the same for threads and asyncio."""
+"""The state of a client of the key-value store: the list of servers, their health, and cached values.
+
+The synchronous and asyncio clients share this code, and each adds its own connections.
+"""
 
 from __future__ import annotations
 
@@ -77,7 +80,9 @@ class StoreClientState:
 
     @property
     def map(self) -> StoreMap:
-        """The latest list of the store's servers, which also says which of them keep a key."""
+        """The store's configuration as this client last saw it: the list of servers, and
+        which keys each of them keeps.
+        """
         return self.registers.map
 
     def now(self) -> float:
@@ -108,8 +113,8 @@ class StoreClientState:
                 self.cache.clear()
 
     def add_servers(self, servers: Servers) -> None:
-        """Make ``servers`` known to this client, so that it can connect to them although they are not in the store's
-        server list yet. They stay known until the client loads a new server list.
+        """Let this client connect to ``servers``, although they are not part of the store yet. This lasts until the
+        client loads a new configuration of the store.
         """
         self.servers.update({**self.map.servers, **servers})
 
@@ -121,10 +126,11 @@ class StoreClientState:
         self.time.learn(times_ms, took_s, self.map.servers)
 
     def check(self, diagnosis: Diagnosis) -> None:
-        """Raise `Misuse` if none of the store's servers is in service and some of them are unusable, for example
-        because they belong to another store.
+        """Raise `Misuse` if the store seems to be configured with the wrong servers. ``diagnosis`` is
+        the result of probing them.
 
-        ``diagnosis`` is the result of probing the servers.
+        Two things must both be true. Some server is unsuitable, for example because it belongs to another store. And no
+        server is ready to serve this store's data.
         """
         if diagnosis.unusable and not any(map(counts, diagnosis.markers.values())):
             names: dict[str, list[str]] = {}

@@ -1,6 +1,6 @@
-"""Errors for calls that other stores have, and `ShardedStore` has not: they say how the call is written here.
+"""Helpful errors for users who call `ShardedStore` as if it were redis-py, a memcached client or a dict.
 
-People who come from redis-py, a client of memcached or a dict write ``ex=60``, ``time=60`` or ``store["k"]``.
+For example, they may write ``ex=60``, ``time=60`` or ``store["k"]``. Each error says what to write instead.
 """
 
 from __future__ import annotations

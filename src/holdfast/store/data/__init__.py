@@ -1,1 +1,3 @@
-"""The data of a store: its map, its records, the requests to its nodes, and a cache of values."""
+"""The data types of the replicated key-value store: its list of servers, its stored values, the requests that clients
+send, and a client-side cache.
+"""

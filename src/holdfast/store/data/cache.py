@@ -1,9 +1,11 @@
-"""A cache of values in the process that reads them. No I/O.
+"""A client-side cache for values read from the replicated key-value store. This module does no I/O.
 
-Redis can report which keys are written on a server (client tracking in broadcasting mode). A value is cached only while
-the client receives these reports from so many nodes of its key that every acknowledged write is reported by at least
-one of them. So a cached value is outdated for no longer than such a report takes, or, if a connection dies unnoticed,
-for no longer than ``most_s``.
+The cache relies on Redis to report which keys are written (client tracking in broadcasting mode). A write may
+reach only some of a key's replicas. So a value is cached only while enough replicas send reports that no
+acknowledged write can go unnoticed.
+
+A cached value is therefore stale only until the report arrives. In case a connection dies unnoticed, each value is also
+dropped after a maximum age, ``most_s`` seconds.
 """
 
 from __future__ import annotations
@@ -59,12 +61,13 @@ class ValueCache:
         return cached.value
 
     def begin_read(self, map: StoreMap, key: bytes) -> object | None:
-        """Register that ``key`` is about to be read from the servers, and return a ticket.
+        """Note that ``key`` is about to be read from the servers. Return a ticket, an opaque
+        object to pass to `end_read`.
 
-        Pass the ticket to `end_read` afterwards, so that the value that was read can be cached.
+        The ticket becomes invalid if the key is written meanwhile. That keeps `end_read` from caching a stale value.
         """
-        # The result is None if this client might not be notified of later writes to the key. The
-        # value must then not be cached.
+        # Caching is safe only if the servers will tell this client about every later write to the key. Return None if
+        # too few of the key's replicas report their writes, or if the key is moving between servers.
         (names, *others) = map.sets(map.partition(key))
         if others or sum(name in self._reporting for name in names) <= len(names) - map.write:
             return None
@@ -77,7 +80,8 @@ class ValueCache:
         """Finish a read of ``key`` from the servers: cache the value in ``record``, unless the key was written
         while the read was in progress.
         """
-        # `ticket` was returned when the read began. `record` is None if the read failed.
+        # `ticket` comes from `begin_read`. If it is no longer in `_reads`, the value that was read may be stale.
+        # `record` is None if the read failed.
         with self._lock:
             if self._reads.get(key) is not ticket:
                 return
@@ -114,8 +118,8 @@ class ValueCache:
         self._reporting.add(name)
 
     def unsubscribed(self, name: str) -> None:
-        """Record that this client no longer receives invalidation messages from the server ``name``, and clear the
-        local cache, since its values could now become stale unnoticed.
+        """Record that the server ``name`` has stopped telling this client which keys are written. Clear the whole
+        cache, since its values could now become stale unnoticed.
         """
         self._reporting.discard(name)
         self.clear()

@@ -1,9 +1,12 @@
-"""The map of a store: its nodes, and which of them keep each partition of the keys. No I/O.
+"""Defines `StoreMap`, which lists the nodes (servers) of a key-value store and says which of them keep each
+key. This module does no I/O.
 
-A key belongs to one of ``partitions`` by its hash. The replicas of a partition are on the first ``replicas`` nodes of
-its order of preference. While nodes are being changed, the map contains a second list of nodes, ``after``. A partition
-that has to move then has an old and a new set of nodes, and every read and write needs a quorum in both, until the
-partition is ``done`` and only the new set counts.
+Keys are hashed into a fixed number of partitions. Each partition ranks the nodes by rendezvous hashing, and is stored
+on the top ``replicas`` of them.
+
+While nodes are being added or removed, the map also holds the future list of nodes, in the field ``after``. A partition
+that has to move then has an old and a new set of nodes. Every read and write needs a quorum in both sets. Once the
+partition has been copied, it is added to the field ``done``, and only the new set counts.
 """
 
 from __future__ import annotations
@@ -128,10 +131,10 @@ class StoreMap:
         read: int = 2,
         partitions: int = PARTITIONS,
     ) -> Self:
-        """Return a store map (the servers and replication settings of a store) for a fixed list of servers.
+        """Return the configuration of a key-value store with a fixed list of servers.
 
-        The store's id is derived from the arguments, so clients that pass the same ones share one store. Its servers
-        refuse clients that pass different ones.
+        The store's id is a hash of the arguments, so clients that pass the same arguments share one store. Each server
+        remembers the id, and refuses clients that come with a different one.
         """
         servers = servers_of(nodes)
         map = cls(name, "", servers, replicas, write, read, partitions)
@@ -140,14 +143,15 @@ class StoreMap:
 
     @property
     def is_static(self) -> bool:
-        """Whether the store's servers are a fixed list in the application's code, as opposed
-        to a list kept on an engine.
+        """Whether the store's list of servers is hard-coded in the application. Otherwise it is saved on a lock
+        backend, where it can be changed.
         """
         return self.store.startswith(_STATIC) and not self.in_cell
 
     def command(self, verb: str, *options: str) -> str:
-        """Return the command line ``holdfast store VERB`` for this store, with the given ``options``, to
-        suggest in error messages.
+        """Return a ``holdfast store`` command line for this store, to suggest in an error message.
+
+        ``verb`` is the subcommand, such as "repair". Any further arguments are added as its options.
         """
         listed: list[str] = []
         if self.is_static:
@@ -172,14 +176,16 @@ class StoreMap:
 
     @property
     def covering(self) -> int:
-        """How many of a key's nodes must be read to find every acknowledged write of that key."""
-        # Such a write has reached `write` of the `replicas` nodes, so at most `replicas - write` lack it.
+        """How many of a key's replicas must be read to be sure of seeing every acknowledged write."""
+        # A write is acknowledged once `self.write` replicas have it. So at most `self.replicas - self.write` lack it,
+        # and reading one more is enough.
         return self.replicas - self.write + 1
 
     def sets(self, partition: int) -> Sets:
-        """Return the replica sets of ``partition``: the groups of servers that keep its data."""
-        # The result has one set of servers, or two while the partition is being moved: its
-        # old servers and its new ones.
+        """Return the servers that keep the keys of ``partition``, as one or two sets.
+
+        Normally there is one set. While the partition is being moved, there are two: its old servers and its new ones.
+        """
         return (self._placed.get(partition) or self._place(partition))[0]
 
     def spares(self, partition: int) -> tuple[str, ...]:
@@ -212,22 +218,22 @@ class StoreMap:
     # `StoreMap` for one such step.
 
     def begun(self, after: Servers) -> StoreMap:
-        """Return a copy of this store map in which a move to the servers ``after`` has begun. It lists both
-        the old and the new servers.
+        """Return a copy of this store configuration that marks the start of a data migration. ``after`` is the new list
+        of servers, and the copy holds both lists.
 
-        Raise `Misuse` if an earlier change of servers is not complete yet.
+        Raise `Misuse` if an earlier migration is not complete yet.
         """
         if self.after is not None:
             finish = self.command("apply")
             raise Misuse(
-                f"the nodes of the store {self.name!r} are changing already: finish that change first, by running "
-                f"{finish}"
+                f"the list of nodes of the store {self.name!r} is being changed already: finish that change "
+                f"first, by running {finish}"
             )
         return replace(self, epoch=self.epoch + 1, after=after)
 
     def with_done(self, partitions: Iterable[int]) -> StoreMap:
-        """Return a copy of this store map (the layout of keys on servers) with these
-        partitions marked as fully moved.
+        """Return a copy of this store configuration that records progress in a data migration: ``partitions`` have been
+        copied to their new servers.
         """
         return replace(self, done=self.done.union(partitions))
 
@@ -240,9 +246,10 @@ class StoreMap:
         return replace(self, epoch=self.epoch + 1, nodes=self.after, after=None, done=frozenset())
 
     def with_urls(self, urls: Mapping[str, str]) -> StoreMap:
-        """Return a copy of the store's list of servers in which some have other URLs.
+        """Return a copy of this store configuration with new URLs for some servers. ``urls`` maps
+        their names to the new URLs.
 
-        The servers keep their names and so their data. Raise `Misuse` if there is no server of such a name.
+        The servers keep their names, so no data has to move. Raise `Misuse` if a name is unknown.
         """
         if unknown := urls.keys() - self.servers.keys():
             raise Misuse(f"there is no node {min(unknown)!r} in this store; its nodes are {', '.join(self.servers)}")
@@ -292,7 +299,7 @@ class StoreMap:
             if isinstance(wrong, Misuse):
                 raise
             raise Misuse(
-                f"the stored map of the store (its list of nodes and its settings) cannot be read: {wrong}"
+                f"the store's saved list of nodes and settings cannot be read, and may be damaged: {wrong}"
             ) from None
 
 
@@ -326,7 +333,9 @@ def servers_of(nodes: Iterable[str] | Mapping[str, str | Server]) -> dict[str, S
 
 
 def placement_of(servers: Servers) -> Rendezvous:
-    """Return the object that assigns partitions of the keys to servers by rendezvous hashing."""
+    """Return the rendezvous hashing object that decides which of ``servers`` keep which keys.
+    Servers with weight 0 get none.
+    """
     return Rendezvous(
         {name: Node(server.weight, server.zone) for name, server in servers.items() if server.weight != 0}
     )

@@ -1,6 +1,7 @@
-"""The marker of a node: which store it belongs to, its epoch, and whether its data are complete. No I/O.
+"""`NodeMarker`, the status record that each server of a replicated store keeps beside its data. No I/O.
 
-Every node of a store keeps its own marker beside the records. A server without a marker is new, or lost its data.
+The marker says which store the server belongs to, and whether the server has all its data. It also has the epoch, which
+is the version number of the store's server list. A server without a marker is new, or has lost its data.
 """
 
 from __future__ import annotations
@@ -55,17 +56,15 @@ class NodeMarker(NamedTuple):
     """
 
     def pack(self) -> bytes:
-        """Serialize this marker (the record of which store a server belongs to, and whether its data is complete) to
-        the bytes that the server stores.
-        """
+        """Serialize this status record to the bytes that are stored on the server."""
         text = f"{self.store} {self.epoch} {self.state} {self.incarnation} {self.run_id} {self.compared_ms}"
         return b" ".join((LAYOUT, text.encode()))
 
     def belongs_to(self, node: str) -> bool:
-        """Return whether this marker (the status record that a server keeps about itself) was written for
-        the server named ``node``.
+        """Return whether this status record was written under the server name ``node``.
 
-        If it was not, two URLs in the store's list of servers lead to the same server.
+        A client checks this after it reads the record from the server that it knows as ``node``. A different name means
+        that the same server is listed twice in the store, or was a replica of another listed server.
         """
         return self.incarnation.startswith(_prefix(node))
 
@@ -73,8 +72,9 @@ class NodeMarker(NamedTuple):
     def began_as(self) -> str:
         """The reason why this server was empty when it last joined the store.
 
-        `NEW` means that it was a new server, `RETURNED` that it had lost its data, and `STALE` that its data had been
-        deleted for being too old.
+        - `NEW`: it was a new server.
+        - `RETURNED`: it came back after losing data.
+        - `STALE`: its data was too old to keep.
         """
         return self.incarnation.split("-")[1]
 
@@ -91,11 +91,12 @@ STALE = "stale"
 
 
 def new_incarnation(node: str, began_as: str, random_id: str) -> str:
-    """Return a new incarnation ID for the server ``node``, which is starting out empty. A server gets a new ID each
-    time that happens, so clients can tell that it has lost its data.
+    """Return a new incarnation ID for the server ``node``. A server gets a new ID whenever it starts out empty, so
+    clients can tell that it has lost its data.
+
+    ``began_as`` says why the server is empty. It is `NEW` for a new server, `RETURNED` for one that came back after
+    losing data, and `STALE` if its data was too old to keep. ``random_id`` is a random string that makes the ID unique.
     """
-    # `began_as` says why the server is empty: `NEW` (it is a new server), `RETURNED` (it lost its data) or `STALE` (its
-    # data was too old to keep).
     return f"{_prefix(node)}{began_as}-{random_id}"
 
 

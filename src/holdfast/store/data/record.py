@@ -1,12 +1,20 @@
-"""Records: a key's value with the stamps that decide which write wins, and the rules by which a node accepts writes.
+"""The record that a server of the replicated store keeps for each key, and the rules for accepting a write. No I/O.
 
-No I/O. The Redis scripts in `node.scripts` follow the same rules and read the same bytes.
+The Redis scripts in `node.scripts` follow the same rules and read the same bytes.
 
-A `WriteStamp` orders the writes of one key: first by the fencing token of the lease under which the value was written
-(a write without a lease repeats the highest token seen), then by a counter, then by the writer. A *fence* is a stamp:
-the node refuses writes below it. Reads under a token and compare-and-set raise the fence before they go on, so that no
-other write can get between what they read and what they write. The fence stays afterwards: otherwise a write that was
-refused could look like one that was accepted and then overwritten.
+Every write has a version, a `WriteStamp`, and the highest version wins. A version is three
+numbers, compared in this order:
+
+- The fencing token of the lock that the writing client holds. A client without a lock repeats the highest token seen.
+- A counter.
+- A writer ID, which breaks ties.
+
+A record may also have a *fence*: a minimum version, below which the server refuses writes to the key. A
+compare-and-set raises the fence first, and so does a read with a fencing token. No other write can then get between
+their read and their write.
+
+The fence stays in place afterwards. Without it, a refused write could later look as if it had been
+accepted and then overwritten.
 """
 
 from __future__ import annotations
@@ -19,8 +27,8 @@ from ...errors import Misuse, other_layout
 
 LAYOUT = 1
 
-# A stored record begins with its format version, its flags, the write's version (token, counter, writer)
-# and its expiry time in ms.
+# The header of a stored record. It has a byte for the storage format, a byte of flags, the three numbers of the value's
+# `WriteStamp`, and the expiry time in ms.
 _HEAD = struct.Struct(">BB4Q")
 _FENCE = struct.Struct(">3Q")
 _DELETED, _FENCED = 1, 2
@@ -51,9 +59,7 @@ class WriteStamp(NamedTuple):
 
     @property
     def is_copy(self) -> bool:
-        """Whether this version belongs to a value that was imported into the store, rather than
-        stored by an ordinary write.
-        """
+        """Whether the value with this version number was imported into the store, rather than written by a client."""
         return self.writer < COPY_WRITERS
 
 
@@ -61,15 +67,20 @@ NONE = WriteStamp(0, 0, 0)
 
 
 def client_writer(random: float) -> int:
-    """Return a writer ID for the version stamp of a value that a client writes. ``random``, from 0 to 1, selects it
-    from the IDs that are not reserved for imported values.
+    """Return a random writer ID for an ordinary write by a client. ``random`` is a random number from 0 to 1.
+
+    The writer ID is the last part of a value's version number, and breaks ties between concurrent writes. The result is
+    at least `COPY_WRITERS`, because lower IDs have a special meaning.
     """
     return COPY_WRITERS + int(random * (MOST - COPY_WRITERS))
 
 
 def copy_writer(random: float) -> int:
-    """Return a writer ID for the version stamp of an imported value. ``random``, from 0 to 1, selects it from the range
-    of IDs that marks values as imported.
+    """Return a random writer ID for a value that is copied into the store from outside, such as from an export file.
+    ``random`` is a random number from 0 to 1.
+
+    The writer ID is the last part of a value's version number. The result is below `COPY_WRITERS`, which
+    marks the value as a copy.
     """
     return int(random * COPY_WRITERS)
 
@@ -93,8 +104,9 @@ class Record(NamedTuple):
 
     @property
     def highest(self) -> WriteStamp:
-        """The higher of this record's two version stamps: the version of its value, and its ``fence``, which is the
-        lowest version that the server still accepts for a write.
+        """The version of this record's value, or the record's ``fence`` if that is higher.
+
+        The fence is a minimum version: the server refuses writes below it.
         """
         return max(self.stamp, self.fence)
 
@@ -111,8 +123,8 @@ class Record(NamedTuple):
 
     def kept_until_ms(self, now_ms: int) -> int:
         """Return when a server may delete this record, in milliseconds since 1970 (0 for never)."""
-        # `now_ms` is the server's current time. The grace period never starts before it, because the client that set
-        # `expires_ms` may have had a wrong clock.
+        # The record is kept for another `GRACE_MS` after it expires. The client that set `expires_ms` may have had a
+        # wrong clock, so never count from earlier than the server's own time, `now_ms`.
         if not self.expires_ms and self.value is not None:
             return 0
         return max(self.expires_ms, now_ms) + GRACE_MS
@@ -192,10 +204,10 @@ def raise_other_layout(data: bytes) -> NoReturn:
 
 
 def highest_stamp(records: Iterable[Record], least: WriteStamp = NONE) -> WriteStamp:
-    """Return the highest version stamp in ``records``, the replicas' copies of one key, or ``least`` if that is higher.
+    """Return the highest version in ``records``, which are the replicas' copies of one key. The
+    result is at least ``least``.
 
-    Each record has two stamps, and both count: that of its value, and the one below which its server has
-    promised to refuse writes.
+    A record's fence counts as a version too. The fence is the minimum version that the server accepts for a write.
     """
     return max(least, *[record.highest for record in records])
 
@@ -216,9 +228,9 @@ def accept(stored: Record, new: Record) -> tuple[str, Record]:
     """Decide whether a server of the key-value store accepts the write ``new``. ``stored`` is the record that the
     server currently has for the same key.
     """
-    # The result is the outcome, and the record that the server has afterwards. The outcome is `KEPT` if the server now
-    # has this write, or had it already. It is `NEWER` if the server already has a later write. It is `FENCED` if the
-    # write is refused because its version is below `stored.fence`, the minimum that the server accepts for this key.
+    # Return an outcome, and the record that the server must store. `KEPT` means that the server has this write, now or
+    # from before. `FENCED` means that the write's version (`stamp`) is below the minimum that the server accepts
+    # (`fence`). `NEWER` means that the server already has a later write.
     if new.stamp == stored.stamp:
         return KEPT, stored._replace(fence=max(stored.fence, new.fence))
     if new.stamp < stored.fence:
@@ -232,9 +244,8 @@ def promise(stored: Record, fence: WriteStamp) -> tuple[str, Record]:
     """Handle the prepare phase of Paxos for one key on one server: decide whether the server can promise to reject all
     future writes with a version lower than ``fence``.
     """
-    # `stored` is the server's current record of the key. The result is an outcome and the updated record. The outcome
-    # is `KEPT` if the server makes the promise or has already made it. It is `FENCED` if the server already has a later
-    # write, or has promised a higher version stamp.
+    # Return an outcome, and the record that replaces `stored` on the server. The outcome `KEPT` means yes: the server
+    # promises, or has already done so. `FENCED` means no: it has already stored or promised a version at least as high.
     if fence == stored.fence and stored.stamp <= fence:
         return KEPT, stored
     if fence <= stored.highest:

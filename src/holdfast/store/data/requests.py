@@ -1,6 +1,7 @@
-"""The requests that a node of a store answers, their replies, and rounds of requests to several nodes. No I/O.
+"""The messages between a client of the replicated store and the store's servers: requests and their replies. No I/O.
 
-`node.scripts` carries the requests out on a Redis server, `node.node` in Python.
+A `Round` is a batch of requests that is sent to several servers at once. On a Redis server, the Lua scripts in
+`node.scripts` execute the requests. The module `node.node` does the same job in Python.
 """
 
 from __future__ import annotations
@@ -76,18 +77,18 @@ class WriteRecords(NamedTuple):
 class WriteReply(NamedTuple):
     """The reply of a server to a request to write values: which of them it has stored."""
 
-    # `state` is the server's own state, such as SERVING. `outcomes` says for each value whether the server stored it
-    # (`KEPT`), already has a newer one (`NEWER`), or refused it as outdated (`FENCED`). For each value that was not
-    # stored, `highest` has the highest version stamp that the server has for its key; for the others it has None.
-
+    # The server's own state, such as SERVING.
     state: str
+    # One outcome per value. `KEPT` means stored. `NEWER` means that the write counts, but a later one has replaced it.
+    # `FENCED` means refused, because the server has promised to accept only higher versions.
     outcomes: Sequence[str]
+    # One item per value: None if it was stored, and otherwise the highest version that the server knows for its key.
     highest: Sequence[WriteStamp | None]
 
 
 class RaiseFence(NamedTuple):
-    """A request that tells a store's server to refuse, from now on, any write to ``key`` with a version
-    stamp lower than ``fence``.
+    """A request that sets a minimum version for writes to ``key``. From then on, the server refuses any write whose
+    version is below ``fence``.
     """
 
     origin: RequestOrigin
@@ -100,8 +101,8 @@ class FenceReply(NamedTuple):
     older than a given version.
     """
 
-    # If the server refused the request because it has seen a newer version, `outcome` is `FENCED`. In that case
-    # `record`, the server's stored data for the key, has the versions but not the value.
+    # `outcome` is `FENCED` if the server refused, because it already knows a higher version of the key. The server then
+    # leaves the value out of `record`, and sends only the record's version information.
 
     state: str
     outcome: str
@@ -169,27 +170,28 @@ class ProbeReply(NamedTuple):
     its data and accepts writes.
     """
 
-    # `marker` is the status record that the server stores about itself, still encoded. `hinted` names the unavailable
-    # servers for which it holds writes to deliver later (hinted handoff). `now_ms` is the time on its clock. `run_id`
-    # identifies its running process, or is the constant `SYNCED` if a restart loses no data. `refuses` is its error
-    # message if it currently rejects writes, and is otherwise empty. `up_ms` is its uptime, or None if that is unknown
-    # or `marker` is set. `evicts` is its eviction policy, such as "allkeys-lru". It is empty if the server never evicts
-    # keys, or if the probe did not ask.
-
+    # The status record that the server stores about itself, still encoded. None if the server has none.
     marker: bytes | None
+    # The names of other servers that missed writes, which this server holds for later delivery (hinted handoff).
     hinted: Sequence[str]
+    # The time on the server's clock.
     now_ms: int
+    # The ID of the server process, used to detect restarts. A server that loses no data in a restart always reports
+    # the constant `SYNCED` instead.
     run_id: str
+    # The server's error message if it currently rejects writes, and otherwise empty.
     refuses: str = ""
+    # The server's uptime, or None if unknown. It is reported only by servers that have not joined a store.
     up_ms: int | None = None
+    # The server's eviction policy, such as "allkeys-lru". Empty if it never evicts keys, or if the probe did not ask.
     evicts: str = ""
 
 
 class JoinStore(NamedTuple):
-    """A request to a server to become part of a store."""
+    """A request that makes the receiving server a member of a replicated key-value store."""
 
-    # This request normally has no effect on a server that already belongs to the store. The exception is a server that
-    # has restarted since it joined, and so may have lost data: it joins again, with its status set to `state`.
+    # The server joins in the given `state`. A server that is already a member ignores the request, unless it has
+    # restarted and may have lost data.
 
     origin: RequestOrigin
     state: str
@@ -197,13 +199,12 @@ class JoinStore(NamedTuple):
 
 
 class ChangeState(NamedTuple):
-    """A request that sets the state of a store's server, such as EMPTY or SERVING.
+    """A request that sets the state of a store's server, such as EMPTY or SERVING. The server replies
+    True if it has set the state.
 
-    ``incarnation`` is the ID that the server's data had when the sender last looked. If the server has lost its data
-    since then, the ID differs and the request has no effect.
+    A server gets a new ID whenever it loses its data. The request has no effect unless the server's
+    ID is still ``incarnation``.
     """
-
-    # The server replies True if it has changed its state.
 
     origin: RequestOrigin
     incarnation: str
@@ -247,8 +248,10 @@ class SumRecords(NamedTuple):
 
 
 class SumReply(NamedTuple):
-    """A server's reply to a request for checksums of its data. It covers one page of records, and has a
-    checksum for each key partition.
+    """A server's reply to a request for checksums of its data.
+
+    The server reads its records one page at a time, and each reply covers one page. A page can have records from many
+    partitions (groups of keys), so the reply has one checksum per partition.
     """
 
     # `sums` maps each partition to the checksum of its records in this page. Adding these over all pages, modulo 2^48,
@@ -259,7 +262,11 @@ class SumReply(NamedTuple):
 
 
 class ReadHints(NamedTuple):
-    """A request to a server for one page of the writes that it keeps for an unavailable server."""
+    """A request for one page of hints (hinted handoff).
+
+    Hints are writes that the server ``node`` missed while it was unavailable. The server that receives this request has
+    kept them for later delivery.
+    """
 
     node: str
     cursor: int
@@ -310,11 +317,10 @@ NodeRequest = (
 class NodeRefusal(NamedTuple):
     """The reply of a server that refuses a request, for example because it belongs to another store."""
 
-    # `why` gives the reason. `UNKNOWN_NODE` means that the server is not part of any store. `FOREIGN` means that it
-    # belongs to another store, and `said` is that store's id. `LATER` means that it knows a newer list of the store's
-    # servers, and `said` is that list's version number.
-
+    # One of three constants. `UNKNOWN_NODE`: the server is not part of any store. `FOREIGN`: it belongs to another
+    # store. `LATER`: it knows a newer list of the store's servers.
     why: str
+    # A detail of the refusal: the other store's ID for `FOREIGN`, or the newer server list's version for `LATER`.
     said: str = ""
 
 

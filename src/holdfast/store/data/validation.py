@@ -1,4 +1,7 @@
-"""Checks of what users of a store pass to it: keys, values, lifetimes, versions. They come before any request."""
+"""Validation of the arguments that users pass to a key-value store: keys, values, lifetimes and versions.
+
+The checks run before any request is sent to a server.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,8 @@ def key_of(key: Key) -> bytes:
             data = key.encode()
         except UnicodeEncodeError:
             raise Misuse(
-                f"the key {key[:80]!r} cannot be encoded as UTF-8, since it holds half of a surrogate pair: give bytes"
+                f"the key {key[:80]!r} cannot be encoded as UTF-8, since it holds half of a surrogate pair: "
+                "pass the key as bytes instead"
             ) from None
     elif isinstance(key, bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
         data = key
@@ -83,12 +87,12 @@ def prefix_of(prefix: Key) -> bytes:
     """
     if isinstance(prefix, str) and prefix.endswith("*"):
         raise Misuse(
-            f"prefix must be the beginning of keys, not a pattern: write {prefix.rstrip('*')!r}, or "
-            f"{prefix.encode()!r} if the keys really contain a *"
+            "prefix must be the beginning of keys, not a pattern with a wildcard: write "
+            f"{prefix.rstrip('*')!r}; to match a literal *, pass the prefix as bytes: {prefix.encode()!r}"
         )
     if not isinstance(prefix, str | bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(
-            f"prefix is the beginning of keys, so it must be str or bytes such as 'user:', not {shown(prefix)}; "
+            f"prefix must be str or bytes that the keys start with, such as 'user:', not {shown(prefix)}; "
             "omit it to match all keys"
         )
     return key_of(prefix)
@@ -97,7 +101,7 @@ def prefix_of(prefix: Key) -> bytes:
 def values_of(values: Mapping[K, bytes]) -> Mapping[K, bytes]:
     """Return ``values``, the keys and values to write to a store, unchanged. Raise `Misuse` if it is not a mapping."""
     if not isinstance(values, Mapping):  # pyright: ignore[reportUnnecessaryIsInstance]
-        raise Misuse(f"values must be a dict, as {{'user:7': b'Ada'}}, not {shown(values)}")
+        raise Misuse(f"values must be a dict of keys and values, such as {{'user:7': b'Ada'}}, not {shown(values)}")
     return values
 
 
@@ -127,7 +131,11 @@ def value_of(value: bytes) -> bytes:
 
 
 def expires_ms(ttl_s: float | None, now_ms: int) -> int:
-    """Return when a value with this lifetime expires, in milliseconds since 1970; 0 for never."""
+    """Return when a value expires if it lives for ``ttl_s`` seconds from ``now_ms``. The result is
+    in milliseconds since 1970.
+
+    If ``ttl_s`` is None, the value never expires, and the result is 0.
+    """
     if ttl_s is None:
         return 0
     number = isinstance(ttl_s, (int, float)) and not isinstance(ttl_s, bool)  # pyright: ignore[reportUnnecessaryIsInstance]
@@ -172,12 +180,12 @@ _TOO_LARGE = 10**_MOST_DIGITS
 
 def stamp_of(version: tuple[int, int, int]) -> WriteStamp:
     """Convert the ``version`` that a user passed to a conditional write into a `WriteStamp`, its internal form."""
-    # Raise `Misuse` if it is invalid.
+    # A valid version is a tuple of three whole numbers.
     is_one = isinstance(version, tuple) and len(version) == 3  # pyright: ignore[reportUnnecessaryIsInstance]
     if not is_one or not all(map(is_whole, version)):
         raise Misuse(
-            "version must be the version of an entry that was read, or None to require that the key has no "
-            f"value, not {shown(version)}"
+            "version must be the version of an entry that was read from the store (entry.version), or None "
+            f"to require that the key has no value, not {shown(version)}"
         )
     return WriteStamp(*version)
 
@@ -190,8 +198,8 @@ def check_fill_options(lock: object, client_type: type, wait_s: float) -> None:
     """
     if lock is not None and not isinstance(lock, client_type):
         raise Misuse(
-            "lock must be a client from holdfast.connect (or from aio.connect, for an asyncio store) on "
-            f"which the store can acquire locks, not {shown(lock)}"
+            f"lock must be a client from holdfast.connect, not {shown(lock)}: the store uses that client to "
+            "acquire locks (an asyncio store needs one from aio.connect)"
         )
     if not isinstance(wait_s, int | float) or not wait_s >= 0:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"wait_s must be a number of seconds, 0 or more, not {shown(wait_s)}")

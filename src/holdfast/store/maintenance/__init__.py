@@ -1,1 +1,1 @@
-"""Background maintenance of a store: repair of its nodes, and changes of its nodes."""
+"""Maintenance of a replicated store: repairing the data on its servers, and adding or removing servers."""

@@ -1,6 +1,7 @@
-"""What the maintainer and the mover of a store need of its client, and a loop in which both read records.
+"""`StoreAccess`, the interface through which repair and rebalancing use the client of a replicated store.
 
-Both run in threads, on an event loop, and in the simulator.
+The interface lets the same code run in threads, on an event loop, and in the test simulator. This module also has
+`all_pages`, the loop with which repair and rebalancing go through a server's records.
 """
 
 from __future__ import annotations
@@ -107,11 +108,13 @@ async def all_pages(
     effort: float,
     between: Callable[[], Awaitable[None]],
 ) -> None:
-    """Process all records of a server page by page, for a maintenance task such as a repair. The numbers of records
-    examined and copied are added to ``counts``.
+    """Process all records of a server page by page, for a maintenance task such as a repair. Add the numbers of records
+    examined and copied to ``counts``.
 
-    After each page, this awaits the callback ``between``. It then pauses, so that it works for only the fraction
-    ``effort`` of the time and does not overload the servers.
+    The callback ``between`` is awaited after each page.
+
+    ``effort`` limits the load on the servers. For example, with 0.25 the loop works for a quarter of the
+    time, and sleeps for the rest.
     """
     # `page(cursor)` returns the operation that processes the page of records starting at that cursor.
     cursor = 0

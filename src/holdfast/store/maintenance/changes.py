@@ -1,4 +1,7 @@
-"""Plans changes of a store's nodes, and says which data they move. No I/O: `mover` carries the changes out."""
+"""Plans changes to a store's list of servers, such as adding or removing one, and works out which data has to move.
+
+No I/O: the module `mover` carries out the plan.
+"""
 
 from __future__ import annotations
 
@@ -11,30 +14,34 @@ def add_node(servers: Servers, name: str, server: Server) -> Servers:
     """Return the list of a store's servers with one more server."""
     if name in servers:
         raise Misuse(
-            f"there is a node {name!r} already in this store; to change its URL, use set_urls (holdfast store "
-            "set-url), and to change its weight, use weights (--weight)"
+            f"there is a node {name!r} already in this store; to change its URL, use set_urls() or `holdfast "
+            "store set-url`; to change its weight, use the argument weights= or the option --weight"
         )
     return {**servers, name: server}
 
 
 def remove_node(servers: Servers, name: str) -> Servers:
-    """Return the list of a store's servers without the server of this name.
+    """Return a copy of ``servers`` without the server ``name``.
 
-    The other servers take over its data, even if it has failed.
+    When the new list is applied to the store, the remaining servers take over the removed server's data. That works
+    even if the removed server is down.
     """
     _known(servers, name)
     return {other: server for other, server in servers.items() if other != name}
 
 
 def drain(servers: Servers, name: str) -> Servers:
-    """Return the list of a store's servers with one weight set to 0, so that this server's data move to the others."""
+    """Return a copy of ``servers`` in which the server ``name`` has weight 0.
+
+    When the new list is applied to the store, all data on that server moves to the others.
+    """
     return {**servers, name: _known(servers, name)._replace(weight=0)}
 
 
 def set_weight(servers: Servers, name: str, weight: float) -> Servers:
-    """Return the list of a store's servers with a new weight for one of them.
+    """Return a copy of ``servers`` in which the server ``name`` has the given ``weight``.
 
-    The weight decides how much data it keeps.
+    A server with a higher weight stores a larger share of the data.
     """
     return {**servers, name: _known(servers, name)._replace(weight=weight)}
 

@@ -1,12 +1,18 @@
-"""Decides what the nodes of a store need, from their replies to one round of probes. No I/O.
+"""Decides which maintenance the servers of a replicated store need, from their replies to a health check. No I/O.
 
-A node is EMPTY when its incarnation begins. (If it began as STALE, its old data are dropped first.) It is SERVING once
-the others have filled it, BEHIND when it missed writes, and SERVING again after it was repaired. If it loses its data,
-or is out of touch for too long, it becomes EMPTY again.
+Each server is in one of three states:
 
-A marker's ``compared_ms`` says when the node was last compared with the others and had all data. So its age, by the
-node's own clock, shows how much the node can have missed. The client that fills an EMPTY node renews ``compared_ms``,
-so there the age shows whether somebody is filling the node.
+- EMPTY: it is new, has lost its data, or was out of touch for too long. In the last case (STALE), its old data is
+  deleted first. Then data is copied to it from the other servers.
+- SERVING: that copy is finished, and the server has all its data.
+- BEHIND: it has missed writes. After a repair it is SERVING again.
+
+Each server also stores a time, ``compared_ms``: when a comparison with the other servers last showed that it
+had all its data. The server's *age* is the time since then, by its own clock. The greater the age, the more
+writes it may have missed.
+
+On an EMPTY server, ``compared_ms`` serves as a heartbeat instead. A client keeps updating it while copying data to that
+server. A low age then tells other clients that the copy is under way.
 """
 
 from __future__ import annotations
@@ -103,7 +109,7 @@ class Diagnosis(NamedTuple):
 
 
 def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHistory = NO_HISTORY) -> Diagnosis:
-    """Return the maintenance that the servers of a store need, such as copying data to one that lost them."""
+    """Return the maintenance that a store's servers need, such as refilling a server that has lost its data."""
     # `replies` contains the nodes that answered a request for their state.
     markers: dict[str, NodeMarker] = {}
     needs: list[NodeNeed] = []
@@ -135,9 +141,9 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
     if map.is_static and not markers and not served:
         young = 0 if unusable else young_ms(map, replies)
         if young or unusable or (map.strict and len(replies) < len(map.servers)):
-            # A new store cannot be created on these servers yet, and the configured list of servers may be wrong. So
-            # do not initialize any of the empty servers (`blank`). Once initialized, a server would refuse clients
-            # that use a corrected list.
+            # Do not create a new store yet: some server has only just started, is unusable, or did not answer. The
+            # cause may be a mistake in the configured list of servers, so leave the empty servers (`blank`) untouched.
+            # If they joined now, they would refuse clients that come with a corrected list.
             blank.clear()
     needs += [NodeNeed(JOIN, name, begins_as(map, served)) for name in blank]
     needs += [NodeNeed(FORGOT, name, markers.pop(name).incarnation) for name in taken_for_new(map, markers, history)]
@@ -193,13 +199,13 @@ def _empty_nodes(markers: Mapping[str, NodeMarker]) -> Iterator[NodeNeed]:
 
 
 def _too_old(map: StoreMap, name: str, age_ms: int, ages: Mapping[str, int], markers: Mapping[str, NodeMarker]) -> bool:
-    """Return whether the server ``name``, last known to be up to date ``age_ms`` milliseconds ago, is so stale that its
-    data must be replaced by copies from other servers.
+    """Return whether the data on the server ``name`` is so old that it must be replaced with copies from other servers.
 
-    ``ages`` has that age for every server, and ``markers`` the state that each server has stored about itself.
+    ``age_ms`` is the time since that server was last known to be up to date. ``ages`` has the same figure for every
+    server. ``markers`` has each server's status record, which shows whether it has lost its data.
     """
-    # Replace this node's stale data only if enough other nodes have fresher copies of every partition that it stores.
-    # Otherwise it may have the only copy of some keys.
+    # This server may have the only copy of some keys. So its data may be discarded only if enough other servers have a
+    # fresher copy of all of it.
     fresher = {other for other, marker in markers.items() if counts(marker) and age_ms - ages[other] > TOO_OLD_MS}
     if not fresher:
         return False
@@ -220,13 +226,15 @@ def counts(marker: NodeMarker | None) -> bool:
 
 
 def complete(map: StoreMap, names: tuple[str, ...], name: str, markers: Mapping[str, NodeMarker]) -> list[str] | None:
-    """Choose the source servers for copying a partition to the server ``name``, such that together they have every
-    acknowledged write. Return None if too few are available.
+    """Choose the servers from which to copy one partition (group of keys) to the server ``name``. Return
+    None if too few are available.
 
-    ``markers`` has the status record of each server, which shows whether it has lost its data.
+    Enough servers are chosen that every acknowledged write is on at least one of them.
+
+    ``map`` is the store's configuration. ``names`` lists the partition's replicas. ``markers`` has each server's status
+    record, which shows whether it has lost its data.
     """
-    # `names` lists all servers that keep a replica of the partition. `name` is the server to copy to, so it
-    # is never chosen as a source.
+    # A source must still have its data, and cannot be the destination of the copy.
     others = [other for other in names if other != name and counts(markers.get(other))]
     if not map.strict:
         return others  # A store that is used as a cache may lose writes, so whichever nodes are available are enough.
@@ -237,8 +245,9 @@ def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[di
     """Return the partitions whose replicas have different checksums and so need repair, each
     with the nodes to compare.
     """
-    # `sums` maps each node that answered to its checksum for each partition. The result is a pair. Its second item is
-    # the set of nodes whose data will be complete once the differing partitions have been repaired.
+    # `sums` has the checksums of each node that answered, by partition. Two things are returned. `differing` maps
+    # each partition that needs repair to the nodes to compare. `complete` is the set of nodes that will be fully up
+    # to date after that repair.
     differing: dict[int, list[str]] = {}
     complete = set(sums)
     needed = map.covering if map.strict else 1
@@ -253,10 +262,13 @@ def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[di
 
 
 def to_fill(map: StoreMap, name: str, markers: Mapping[str, NodeMarker]) -> dict[int, list[str]] | None:
-    """Plan how to refill the server ``name`` after it has lost its data. Return a dict that maps each of its partitions
-    to the servers to copy from, or None if too few servers still have their data.
+    """Plan how to refill the server ``name`` after it has lost its data.
 
-    ``markers`` has the status record of each server.
+    Return the servers to copy from, for each partition (group of keys) that ``name`` should store. If any of these
+    partitions has too few sources, return None instead of a plan.
+
+    ``map`` says which servers store each partition. ``markers`` has each server's status record, which shows
+    whether it has lost its data.
     """
     sources: dict[int, list[str]] = {}
     for partition in range(map.partitions):

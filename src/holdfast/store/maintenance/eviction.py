@@ -1,8 +1,10 @@
-"""Judges the eviction policies of Redis servers: which ones a store can live with. No I/O.
+"""Checks whether a Redis server's eviction policy (``maxmemory-policy``) is safe for a replicated store. No I/O.
 
-A server that evicts keys deletes some of them whenever its memory is full, without an error. A store's values, its
-tombstones and the node's marker are all keys, and most of the first two have a lifetime, so that the policies
-``volatile-…`` delete them as well.
+With eviction, Redis silently deletes keys when its memory is full. It may delete the store's values, its tombstones, or
+the record in which the server keeps its own status.
+
+The ``volatile-…`` policies delete only keys with an expiry time. But most values and tombstones have one, so they are
+at risk under those policies too.
 """
 
 from __future__ import annotations

@@ -1,10 +1,18 @@
-"""Distinguishes new servers from nodes that lost their data: neither has a marker. No I/O.
+"""Decides whether an empty server is new or has lost its data. The two cases look the same on the server. No I/O.
 
-Only new servers may become a store (be *founded*). A store whose map is in a cell is founded once, by a command. A
-store that is a list in code is founded by the first client that reaches all its servers. In a strict store that must
-not happen again after all nodes lost their data. Two things show that the store existed: a node that kept its marker,
-and a client that saw the nodes serve (`NodeHistory`). Clients probe the nodes about once a second, and a list is
-founded only on servers that have been running for longer than that.
+The difference matters because a new store may be created (*founded*) only on new servers. If the store's server list is
+saved on a lock backend, a command creates the store, once. If the list is fixed in the program, the first client that
+reaches all the servers creates the store.
+
+A fixed list has a risk. If all servers lose their data, a client could create the store again, and the loss would go
+unnoticed. That must not happen to a *strict* store, which promises to keep acknowledged writes. Either of two signs
+shows that the store already existed:
+
+- A server still has its status record (`NodeMarker`).
+- A running client remembers that the servers were in use (`NodeHistory`).
+
+Running clients check the servers about once a second. To give them time to notice a loss, a strict store is created
+only on servers that have been up for a few seconds.
 """
 
 from __future__ import annotations
@@ -24,14 +32,15 @@ LATELY_S = 2 * SETTLE_S
 
 
 class NodeHistory(NamedTuple):
-    """What a client remembers about the servers of a store from earlier checks."""
+    """What a client remembers about a store's servers from earlier health checks: which had their
+    data, and which missed writes.
+    """
 
-    # A node gets a new ID whenever it loses its data. `served` maps each node to the ID that it had when it was last
-    # seen with complete data. `lately` contains the nodes that had complete data within the last `LATELY_S` seconds.
-    # `missed_ms` says for each node how many milliseconds ago it last missed a write.
-
+    # The ID that each server had when it was last seen in service. A server gets a new ID whenever it loses its data.
     served: Mapping[str, str]
+    # The servers that were seen in service within the last `LATELY_S` seconds.
     lately: Container[str]
+    # How many milliseconds ago each server last missed a write.
     missed_ms: Mapping[str, float]
 
 
@@ -42,8 +51,8 @@ def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: Nod
     """Return the names of the servers that lost their data, and were then mistaken for brand-new servers
     when they rejoined the store.
     """
-    # A client that has never seen the store before cannot tell a server that lost its data from a new one, and may
-    # therefore add it to the store as a new server.
+    # A client that has never seen the store may register a server that lost its data as a new one. This matters only if
+    # the list of servers is fixed in the program (`is_static`), and the store must not lose writes (`strict`).
     if not (map.is_static and map.strict):
         return []
     served = history.served
@@ -57,18 +66,21 @@ def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: Nod
 def served_before(markers: Collection[NodeMarker], history: NodeHistory) -> bool:
     """Return whether this replicated store has been in use before.
 
-    This tells whether an empty server is new or has lost its data. ``markers`` are the status records currently found
-    on the servers, and ``history`` is what this client has observed of the servers in the past.
+    If it has, the caller should assume that an empty server has lost its data, rather than that it is new.
+    ``markers`` are the status records now found on the servers. ``history`` is what this client has seen
+    of the servers in the past.
     """
     return bool(history.served) or any(marker.state != EMPTY or marker.began_as != NEW for marker in markers)
 
 
 def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
-    """Return how many more milliseconds the servers in ``replies`` must be up before a new store
-    may be initialized on them.
+    """Return how many milliseconds to wait before creating a new store on the servers in ``replies``.
 
-    An empty server that has only just started may belong to an existing store, and have lost its data in a restart. The
-    wait applies only to a strictly consistent store with a fixed list of servers. For any other store, the result is 0.
+    The servers must have been up for `FOUNDING_MS`. An empty server that has only just started may belong to an
+    existing store, and have lost its data in the restart.
+
+    ``map`` is the store's configuration. Only a strictly consistent store with a fixed list of servers has to wait. For
+    any other store, the result is 0.
     """
     if not (map.is_static and map.strict):
         return 0
@@ -77,9 +89,10 @@ def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
 
 
 def begins_as(map: StoreMap, served: bool) -> str:
-    """Decide how to treat a server of a replicated store that has no data. Return `NEW` to treat it as a brand-new
-    server, or `RETURNED` to treat it as an existing one that has lost its data.
+    """Return how an empty server should join the store: as `NEW`, or as `RETURNED`, a former member that lost its data.
+
+    ``served`` says whether the store has been in use before. ``map`` is the store's configuration.
     """
-    # `served` says whether the store has been in use before. If the store is only a cache (not `strict`), an empty
-    # server always counts as `NEW`, because a cache may start again without data.
+    # A store that is not `strict` is only a cache, and may start over without its data. So a cache treats
+    # every empty server as new.
     return RETURNED if served and map.strict else NEW

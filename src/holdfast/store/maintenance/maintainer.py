@@ -1,8 +1,12 @@
-"""Maintains the nodes of a store in the background: probes them, lets them join, fills them, and repairs replicas.
+"""Background maintenance of a replicated store. It checks the servers' health, registers empty servers, copies data to
+them, and repairs replicas that differ.
 
-Every client has a maintainer, and none is in charge. Two of them may do the same work at the same time, which does no
-harm, since each request names the incarnation and epoch that it is meant for. Random delays decide who begins, and a
-client that fills a node marks it, so that the others leave it alone.
+Every client runs its own `StoreMaintainer`, and there is no leader. Two clients may therefore do the same work at
+once. That is harmless, because a server ignores outdated requests: those made before it last lost its data, or
+for an older list of servers.
+
+Duplicate work is also rare. Each client waits for a random time before it starts. A client that copies data to a server
+also leaves a mark there, which tells the others to stay away.
 """
 
 from __future__ import annotations
@@ -72,7 +76,7 @@ class StoreMaintainer:
 
     def __init__(self, access: StoreAccess, *, effort: float = EFFORT, founds: bool = True) -> None:
         check_effort(effort)
-        self._access, self._effort, self._founds = access, effort, founds
+        self._access, self._effort, self._may_create_store = access, effort, founds
         self.counts = RepairCounts()
         self.closing = self._runs = False
         self.diagnosis = Diagnosis([], {}, {}, {})
@@ -88,14 +92,15 @@ class StoreMaintainer:
         self._warnings: dict[str, str] = {}  # the last warning logged about each node or topic, to avoid repeats
 
     async def begin(self) -> None:
-        """Run the store's first maintenance pass, when a client starts: probe all servers, and
-        do any work that is urgent.
+        """Check all servers of the store once, when a client starts.
+
+        Quick fixes are made at once, such as registering an empty server or creating the store if it is new.
         """
         # Empty servers are initialized as a new store only once they have been up for a few seconds. If they have only
         # just started, wait and probe them again.
         await self.round()
         until = self._access.now() + 2 * SETTLE_S
-        while self._founds and self.diagnosis.young_ms and self._access.now() < until:
+        while self._may_create_store and self.diagnosis.young_ms and self._access.now() < until:
             await self._access.sleep(self.diagnosis.young_ms / 1000)
             await self.round()
         map, unattended_ms = self._access.map, min(self.diagnosis.ages.values(), default=0)
@@ -159,7 +164,7 @@ class StoreMaintainer:
         self._probed_at = now = access.now()
         access.learn_time({name: reply.now_ms for name, reply in replies.items()}, now - asked_at)
         diagnosis = diagnose(access.map, replies, self._memory.history(access.map, now))
-        if not self._founds and access.map.is_static:
+        if not self._may_create_store and access.map.is_static:
             needs = [need for need in diagnosis.needs if (need.what, need.detail) not in FOUNDING]
             diagnosis = diagnosis._replace(needs=needs)
         self.diagnosis = diagnosis
@@ -171,9 +176,9 @@ class StoreMaintainer:
         for name in diagnosis.markers:
             health.probe_answered(name)
         for need in diagnosis.needs:
-            if need.what in (DELIVER, MISSED):  # The node has missed writes, so its data may be outdated.
-                # Avoid reading from this node until its next health probe. The limit is three probe intervals, so that
-                # it still covers a probe that is late.
+            if need.what in (DELIVER, MISSED):
+                # This node has missed writes, so prefer other nodes for reads. The next probe renews this if necessary.
+                # It lasts for three probe intervals, in case that probe is late.
                 health.set_aside(need.node, 3 * PROBE_S)
         for name in health.refusing.intersection(replies):
             if not replies[name].refuses:
@@ -184,24 +189,25 @@ class StoreMaintainer:
             if why := eviction_trouble(replies[name], strict=access.map.strict):
                 # This node may evict keys when its memory is full, so prefer other nodes for reads.
                 health.set_aside(name, 3 * PROBE_S)
-                if self._founds:
-                    # `_founds` is false for admin commands. They skip this warning, because their status output already
-                    # shows that the node may evict keys.
+                if self._may_create_store:
+                    # Warn only in ordinary clients. Admin commands already report eviction in their status output.
                     self._warn(f"{name} evicts", f"node {name} {why}")
         due = self._due
         self._tries = Counter({need: tries for need, tries in self._tries.items() if need in diagnosis.needs})
         self._due = {need: due[need] if need in due else now + self._delay_s(need) for need in diagnosis.needs}
 
     def _delay_s(self, need: NodeNeed) -> float:
-        """Return a random delay in seconds before the maintenance step ``need``, so that several clients rarely
-        perform the same step at once.
+        """Return a random delay in seconds to wait before a maintenance step. ``need`` is that step.
+
+        The delay makes it unlikely that several clients perform the same step at once.
         """
-        # The upper limit of the random delay doubles after each failed attempt at this step, up to four times.
+        # The maximum delay doubles with each failed attempt at this step, until it is 16 times as long as at first.
         chance = self._access.random()
         if need.detail == OVERDUE:
             return chance * OVERDUE_S
-        # Wait at least `SETTLE_S` before copying data back to a node that has lost it. Operations that are still
-        # running may be counting an earlier reply of that node towards their quorum.
+        # Before refilling a node that lost its data, wait at least `SETTLE_S` for running writes to finish. Such
+        # a write may still count that node's earlier acknowledgement towards its quorum. A copy that began too
+        # soon could miss the write.
         return (SETTLE_S if need.what == FILL else 0.0) + chance * MOST_DELAY_S * 2.0 ** min(self._tries[need], 4)
 
     async def _try(self, need: NodeNeed) -> bool:
@@ -226,11 +232,13 @@ class StoreMaintainer:
             await access.refresh_map()
         elif need.what == JOIN:
             await join(access, map, name, need.detail)
-            log.info("store %s: node %s joins the store (%s); it has no data yet", store, name, need.detail)
+            log.info(
+                "store %s: node %s joins the store (kind of join: %s); it has no data yet", store, name, need.detail
+            )
         elif need.what == FOUND:
-            # This branch initializes a new store. Record the nodes as in service before putting them into service,
-            # because other threads may then write to them at once. Otherwise, if the nodes lost those writes before the
-            # next health probe, this client would mistake them for brand-new servers.
+            # Create a new store. Other threads may write as soon as `serve_all` has run, so first note in `_memory`
+            # that the nodes are in use. If the nodes then lose their data, this client will notice the loss, and not
+            # mistake them for new servers.
             new = {name: marker._replace(state=SERVING) for name, marker in self.diagnosis.markers.items()}
             self._memory.remember(new, access.now())
             await serve_all(access, map, self.diagnosis.markers)
@@ -238,8 +246,8 @@ class StoreMaintainer:
         elif need.what == FORGOT:
             await begin_again(access, map, name, incarnation, RETURNED)
             log.warning(
-                "store %s: node %s lost its data, and joined as if it were new: its data will be copied back "
-                "from the other nodes",
+                "store %s: node %s lost its data, and joined as if it were new to the store: its data will "
+                "be copied back from the other nodes",
                 store,
                 name,
             )
@@ -263,10 +271,9 @@ class StoreMaintainer:
             await self.repair()
 
     async def fill_all(self, within_s: float) -> None:
-        """Run maintenance passes until every server of the store that lacks data has got it,
-        if the others can supply it.
+        """Refill the store's empty servers from the other servers, and keep trying until that is done.
 
-        No further pass begins after ``within_s`` seconds.
+        Servers that cannot be refilled are skipped. No new attempt starts after ``within_s`` seconds.
         """
         until = self._access.now() + within_s
         while self._access.now() < until and any(map(self._can_be_filled, self.diagnosis.needs)):
@@ -281,18 +288,18 @@ class StoreMaintainer:
     # The following methods do the slow maintenance work, such as copying data between servers.
 
     async def _deliver(self, name: str, holder: str) -> None:
-        """Send a server the writes that it missed, and that another server has kept for it."""
+        """Deliver the writes that the server ``name`` missed. The server ``holder`` has kept them in the meantime."""
         map, marker = self._access.map, self.diagnosis.markers.get(name)
         if marker is not None and marker.state == SERVING:
-            # This node has missed writes, and other nodes may not have saved all of them for it. So mark it as out of
-            # date, which causes all its data to be compared with the other replicas.
+            # The writes that were kept for this node may not be all that it missed. So mark the node as out of date,
+            # which triggers a full comparison with the other replicas.
             await fall_behind(self._access, map, name, marker.incarnation)
         await self._pages(partial(deliver_page, map, holder, name))
 
     async def _clear(self, name: str, incarnation: str) -> None:
-        """Delete the outdated data of the server ``name``, so that it can be refilled from the other servers.
+        """Delete the outdated data on the server ``name``, so that it can be refilled from the other servers.
 
-        ``incarnation`` is the ID of the data to delete. Nothing happens if the server's data has another ID by now.
+        A server gets a new ID whenever it starts out empty. Nothing is deleted unless its ID is still ``incarnation``.
         """
         access, map = self._access, self._access.map
         if not await claim(access, map, name, incarnation):
@@ -310,11 +317,12 @@ class StoreMaintainer:
 
         ``incarnation`` is an id that changes whenever that server loses its data.
         """
-        # After the copy, the server is put back into service, unless it has lost its data again in the meantime.
+        # Once all data has been copied, the server is marked as SERVING. That step is skipped if it has lost its
+        # data again in the meantime.
         access, map, before = self._access, self._access.map, self.diagnosis
         if before.ages.get(name, 0) <= CLAIMED_MS:
-            # Skip the node if another client has recently begun to copy data to it, or if it did
-            # not answer the last probe.
+            # Do not refill the node now. A low age means that another client is already refilling it. A node has no age
+            # at all if it did not answer the last probe.
             return
         sources = to_fill(map, name, before.markers)
         if sources is None:
@@ -336,17 +344,20 @@ class StoreMaintainer:
             or access.map.origin != map.origin
         ):
             raise Unavailable(
-                f"node {name} is not filled with its data yet: during the copy, another node lost its data or "
-                "the store's nodes were changed"
+                f"node {name} is not filled with its data yet: while the data was being copied to it, another "
+                "node lost its data or the store's nodes were changed, so the copy has to be repeated"
             )
-        # The data that was just copied to this node is only as fresh as its most outdated source, so
-        # use the age of that source.
+        # A node's age is the time since it was last known to be up to date. The refilled node is only as fresh as its
+        # sources, so give it the highest of their ages.
         oldest_ms = max((before.ages[source] for source in job.scanned), default=0)
         if await serve(access, map, name, incarnation, oldest_ms):
-            log.info("store %s: node %s serves again", map.name, name)
+            log.info("store %s: node %s has its data back, and serves again", map.name, name)
 
     async def repair(self) -> int:
-        """Compare the copies of all data, and update outdated ones. Return how many partitions differed."""
+        """Compare the replicas of all data, and update those that are outdated.
+
+        Keys are compared in groups, called partitions. Return the number of partitions whose replicas differed.
+        """
         access, map, before = self._access, self._access.map, dict(self.diagnosis.markers)
         writable = [name for name in before if not self.replies[name].refuses]
         sums = {name: await self._sums(name) for name in writable if counts(before[name])}
@@ -378,10 +389,11 @@ class StoreMaintainer:
     async def _pages(
         self, page: Callable[[int], Operation[CopyPage]], renew_claim: Callable[[], Awaitable[bool]] | None = None
     ) -> None:
-        """Work through all data on one server of the store, page by page, for example to copy it. ``page(cursor)`` must
-        return the operation that handles the page at ``cursor``.
+        """Work through all data on one server page by page, for example to copy it. Health checks of the store's
+        servers continue between pages.
 
-        Between pages, the regular health checks of the store's servers continue.
+        ``page(cursor)`` returns a generator of the requests that process one page. The optional callback
+        ``renew_claim`` tells other clients that this client is still working on the server.
         """
         # `renew_claim`, if given, is called regularly. It marks the server as being refilled by this client, so that
         # other clients do not start the same work.
@@ -396,7 +408,10 @@ class StoreMaintainer:
             if renew_claim is not None and self._access.now() - claimed_at > CLAIMED_MS / 3000:
                 claimed_at = self._access.now()
                 if not await renew_claim():
-                    raise Unavailable("the node lost its data again while it was being refilled from the other nodes")
+                    raise Unavailable(
+                        "the node that was being refilled from the other nodes lost its data again, so the "
+                        "refill has to start over"
+                    )
 
         await all_pages(self._access, page, self.counts, effort=self._effort, between=between)
 
@@ -404,7 +419,7 @@ class StoreMaintainer:
         """Log a warning about a server, unless it equals the last one."""
         if self._warnings.get(name) != what:
             self._warnings[name] = what
-            log.warning("store %s: %s", self._access.map.name, what)
+            log.warning("store %s needs attention: %s", self._access.map.name, what)
 
 
 def same_incarnations(names: Iterable[str], before: Mapping[str, NodeMarker], after: Mapping[str, NodeMarker]) -> bool:

@@ -1,4 +1,7 @@
-"""The map of a store in a cell of an engine. Clients read it. Only the holder of the store's lock changes it."""
+"""Loads and saves a replicated store's list of servers (`StoreMap`), which is kept on the lock backend.
+
+Any client can read the list. To change it, a client must hold the lock that protects it.
+"""
 
 from __future__ import annotations
 
@@ -29,24 +32,23 @@ the store yet."""
 class ChangeProgress(NamedTuple):
     """The progress of moving a store's data after its list of servers was changed."""
 
-    # `of` is the number of partitions that have to move, and `done` is how many of them have moved. `copies` is the
-    # number of records sent, and `size` is their size in bytes; after a crash, some are sent and counted again. `began`
-    # is when the move began, and `at` is when this report was made, both as Unix times.
-
+    # The number of partitions (groups of keys) that have moved so far.
     done: int
+    # The total number of partitions to move.
     of: int
+    # The number of records sent. After a crash, some are sent and counted again.
     copies: int = 0
+    # The total size of the records sent, in bytes.
     size: int = 0
+    # The Unix time at which the data began to move.
     began: float = 0.0
+    # The Unix time of this progress report.
     at: float = 0.0
 
 
 def turnstile_of(engine: Capabilities, name: str) -> Turnstile:
-    """Return the `Turnstile` that identifies the lock which a client must hold to change the server
-    list of the store ``name``.
-    """
-    # The store's server list is kept in a cell (a lock-protected value), so raise `Unsupported` if the
-    # engine does not support cells.
+    """Return the `Turnstile` (lock identifier) of the lock that protects the server list of the store ``name``."""
+    # Raise `Unsupported` if the lock backend cannot store values, because the server list has to be saved there.
     cells.check_cell(engine, name)
     return Turnstile("store", check_name(name, "store's name"), 1, announces=engine.groups)
 
@@ -58,7 +60,10 @@ async def load(session: Session, name: str) -> StoreMap:
     value = (await cells.read(session, address, ())).value
     map = None if value is None else StoreMap.from_bytes(value)
     if map is None or map.epoch == BEGUN:
-        raise Misuse(f"there is no store {name!r} on this engine; create it: holdfast store create {name} --node URL …")
+        raise Misuse(
+            f"there is no store {name!r} on this engine (the lock server you are connected to); create it: "
+            f"holdfast store create {name} --node URL …"
+        )
     return map
 
 
@@ -82,8 +87,10 @@ async def progress(session: Session, name: str) -> ChangeProgress | None:
 
 
 class MapCell:
-    """A handle for updating the list of servers that make up a key-value store. The list is saved on the lock server,
-    and only the holder of the lock that protects it can change it.
+    """A handle for changing the list of servers of a key-value store.
+
+    The list is not kept on those servers, but on the backend that provides holdfast's locks. The handle holds a lock,
+    so that only one client at a time can change the list.
     """
 
     def __init__(self, session: Session, lease: LeaseBase, opening: CellOpening, map: StoreMap | None) -> None:
@@ -92,10 +99,10 @@ class MapCell:
 
     @classmethod
     async def open(cls, session: Session, name: str, timeout_s: float | None = 0.0) -> Self:
-        """Acquire the lock that protects the server list of the key-value store ``name``, and return a handle for
-        reading and changing that list.
+        """Lock the server list of the key-value store ``name``, and return a handle for reading and changing that list.
 
-        Raise `AcquireTimeout` if another process holds the lock.
+        If another process holds the lock, wait up to ``timeout_s`` seconds, and then raise `AcquireTimeout`.
+        The default is not to wait.
         """
         turnstile = turnstile_of(session.engine.capabilities, name)
         ttl_s = session.engine.capabilities.ttl_s or TTL_S
@@ -120,8 +127,9 @@ class MapCell:
 
     @property
     def store(self) -> str:
-        """The unique ID of the key-value store, which its servers use to tell it from other stores. It is empty if
-        the store was never created.
+        """The unique ID of the key-value store, or "" if no store of this name exists yet.
+
+        Each server records the ID, and refuses requests that are meant for another store.
         """
         return "" if self._map is None else self._map.store
 
@@ -130,16 +138,17 @@ class MapCell:
         """The key-value store's saved list of servers. Raises `Misuse` if the store does not exist."""
         if self._map is None:
             raise Misuse(
-                "there is no store of this name on this engine; create it: holdfast store create NAME --node URL …"
+                "there is no store of this name on this engine (the lock server you are connected to); "
+                "create it: holdfast store create NAME --node URL …"
             )
         return self._map
 
     @hide_variables
     async def write(self, map: StoreMap, progress: ChangeProgress | None = None) -> None:
-        """Save ``map``, the list of the store's servers, on the engine, along with the
-        ``progress`` of moving data, if any.
+        """Save ``map``, the store's list of servers, on the lock backend. During a rebalancing, ``progress`` says how
+        much data has moved, and is saved too.
 
-        Raises `StaleToken` if another process has since acquired the lock that guards the list.
+        Raise `StaleToken` if this handle has lost its lock on the list to another process.
         """
         data = None if progress is None else json.dumps(progress).encode()
         await cells.put(self._session, self._opening, map.to_bytes(), [Change(_PROGRESS, data)])

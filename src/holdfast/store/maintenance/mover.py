@@ -1,12 +1,17 @@
-"""Rebalancing: carries out a change of nodes, and moves the data, while the store is in use.
+"""Rebalancing: moves the data of a replicated store to a new list of servers, while the store stays in use.
 
-Before the change begins, the nodes that will get data drop what they may have from earlier, since no client writes it
-there yet. Then the map with the new nodes is stored under the next epoch. So many nodes learn of that epoch that no
-client with the old map finds a quorum. From then on every read and write needs a quorum in the old and in the new set
-of a partition, and the mover copies the data that was written before. When all partitions have moved, the map of the
-next epoch contains only the new nodes.
+Data moves by partition (group of keys). Each version of the server list has a number, its *epoch*. The steps are:
 
-If the mover is killed, another one can continue: it finds the data that have already been copied.
+- Each server that will receive a partition deletes any leftover data of that partition. This is safe because no
+  client writes it there yet.
+- A list with both the old and the new servers is saved, with the next epoch.
+- The servers are told the new epoch, and then refuse clients with the old list. The mover waits until those clients can
+  no longer reach a quorum.
+- Every read and write now needs a quorum of the partition's old replicas, and also of its new ones. Meanwhile, the
+  mover copies the data that was written earlier.
+- When all partitions have moved, a list with only the new servers is saved, again with the next epoch.
+
+If the moving process is killed, another one can continue. It detects which data has already been copied.
 """
 
 from __future__ import annotations
@@ -56,8 +61,9 @@ class MapStorage(Protocol):
         ...
 
     async def write(self, map: StoreMap, progress: ChangeProgress | None = None) -> None:
-        """Save ``map``, the list of the store's servers, along with the ``progress`` of
-        moving data to the new servers.
+        """Save ``map``, the store's list of servers, where all clients can load it.
+
+        During a rebalancing, ``progress`` says how much data has moved, and is saved too.
         """
         ...
 
@@ -67,8 +73,8 @@ class DataMover:
     while the store is in use.
     """
 
-    # `effort` is the fraction of the elapsed time that may be spent on copying, from above 0 to 1. `on_progress` is
-    # called with the current progress after each page of records.
+    # `effort` is the fraction of the time that may be spent on copying. It must be greater than 0 and at most 1.
+    # `on_progress` is called with the current progress after each page of records.
 
     def __init__(
         self,
@@ -144,7 +150,7 @@ class DataMover:
                     )
                 marker = unpack(await self._access.execute(send(name, JoinStore(map.origin, SERVING, incarnation))))
             if marker.store != map.store:
-                raise Misuse(f"cannot move data to node {name}, because it {belongs_elsewhere(marker.store)}")
+                raise Misuse(f"cannot move data to node {name}, because that node {belongs_elsewhere(marker.store)}")
             if not marker.belongs_to(name):
                 raise Misuse(
                     f"the server given for node {name} already belongs to a node with another name: two nodes "
@@ -159,8 +165,8 @@ class DataMover:
         """Tell the store's servers the new version number (epoch) of the list of servers, so that they refuse clients
         that still use an older list.
         """
-        # Wait until so many servers know the new version that clients with an older list can no longer reach a quorum
-        # for reads or writes. Raises `Unavailable` if too few servers answer.
+        # Keep trying until clients with an older list can no longer reach a read or write quorum. For that, `needed`
+        # servers in each replica set must know the new epoch. If too few answer in time, raise `Unavailable`.
         needed = map.replicas - min(map.write, map.read) + 1 if map.strict else 0
         sets = _old_sets(map)
         until = self._access.now() + self._patience_s
@@ -172,8 +178,8 @@ class DataMover:
             if self._access.now() > until:
                 silent = sorted({name for names in short for name in names if name not in informed})
                 raise Unavailable(
-                    f"too few nodes know the new epoch {map.epoch} (the version of the store's node list), so "
-                    f"the change of nodes cannot continue: {', '.join(silent)} did not answer"
+                    f"the change of nodes cannot continue, because {', '.join(silent)} did not answer: too "
+                    f"few nodes know the new epoch {map.epoch} (the version of the store's node list)"
                 )
             await self._access.sleep(PAUSE_S)
 
@@ -182,7 +188,7 @@ class DataMover:
         there is no progress for too long.
         """
         until = self._access.now() + self._patience_s
-        why: HoldfastError = Unavailable("too few nodes of a partition answer")
+        why: HoldfastError = Unavailable("too few nodes of a partition are answering to copy its data")
         while pending := _moving(self._storage.map):
             try:
                 await self._move_once(pending)
@@ -192,7 +198,8 @@ class DataMover:
                 until = self._access.now() + self._patience_s
             elif self._access.now() > until:
                 raise Unavailable(
-                    f"moving the data to the store's new nodes makes no progress; continue it later: {why}"
+                    "moving the data to the store's new nodes makes no progress and was stopped; continue it "
+                    f"later with `holdfast store apply`: {why}"
                 ) from why
             else:
                 await self._access.sleep(PAUSE_S * (0.5 + self._access.random()))
@@ -248,8 +255,9 @@ class DataMover:
         await all_pages(self._access, page, self.counts, effort=self._effort, between=self._report)
 
     async def _report(self) -> None:
-        """Pass the progress of the data move to the ``on_progress`` callback, and save it with the store's list
-        of nodes from time to time.
+        """Report the progress of the rebalancing to the ``on_progress`` callback.
+
+        Every `REPORT_S` seconds, also save the progress where other clients can read it.
         """
         if self._on_progress is not None:
             self._on_progress(self._progress(self._storage.map))
@@ -270,10 +278,11 @@ class DataMover:
 def to_move(
     map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker], random: Callable[[], float]
 ) -> CopyJob:
-    """Plan how to copy data to its new servers after the store's list of servers has changed.
+    """Return one `CopyJob` that moves the partitions (groups of keys) in ``pending`` to their new servers. The job
+    lists the source and target servers for each partition.
 
-    ``pending`` lists the partitions (groups of keys) that have not moved yet. Return a `CopyJob` with the source
-    and target servers of each.
+    ``map`` has the store's old and new lists of servers. ``markers`` has the status records of the servers that
+    answered. ``random`` is the job's source of random numbers.
     """
     # A partition is skipped for now if too few of the servers that store it have responded.
     sources: dict[int, Sequence[str]] = {}
@@ -285,8 +294,9 @@ def to_move(
             continue
         joining = [name for name in new if name not in old]
         able = [name for name in new if counts(markers.get(name))]
-        # If one of the partition's new servers does not answer, copy the data to all available servers that will store
-        # the partition after the change. Skip the partition if they are too few for a write quorum.
+        # Normally the data is copied only to the servers that do not store this partition yet (`joining`). If one of
+        # those is unavailable, copy to all available future replicas instead (`able`). Skip the partition if they are
+        # too few for a write quorum.
         if not set(joining) <= set(able):
             if len(able) < (map.write if map.strict else 1):
                 continue

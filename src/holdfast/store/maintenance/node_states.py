@@ -1,8 +1,14 @@
-"""Changes the state that a node's marker has: the node joins the store, begins again, or starts to serve.
+"""Functions that change the state of a server in a replicated store: register it, mark it as
+empty, or put it into service.
 
-Each change names the node's incarnation, so that it does nothing if the node has lost its data meanwhile. It also names
-the epoch of ``map``, the map by which the work before it was done, so that the node refuses if its epoch is later. The
-functions return whether the state was changed.
+A change is based on what the caller saw earlier, which may be outdated by now. Two checks guard against that:
+
+- ``incarnation`` is the server's ID as the caller saw it. A server gets a new ID whenever it loses its data, and
+  then ignores the change.
+- ``map`` is the list of servers that the caller has been working with. A server refuses the change
+  if it knows a newer list.
+
+The functions that return a bool say whether the state was changed.
 """
 
 from __future__ import annotations
@@ -19,8 +25,10 @@ from .sending import checked, send, send_all
 
 
 async def join(access: StoreAccess, map: StoreMap, name: str, began_as: str) -> None:
-    """Register the server ``name`` as a node of the store. The node starts in the state `EMPTY`, until its share of the
+    """Make the server ``name`` a member of the store. Its state is `EMPTY` until its share of the
     data has been copied to it.
+
+    ``began_as`` is recorded as the reason why it has no data.
     """
     # `began_as` says why the server starts empty: `NEW` (it is a new server), `RETURNED` (it lost its data) or `STALE`
     # (its data was too old to keep).
@@ -29,11 +37,13 @@ async def join(access: StoreAccess, map: StoreMap, name: str, began_as: str) -> 
 
 
 async def serve(access: StoreAccess, map: StoreMap, name: str, incarnation: str, age_ms: int) -> bool:
-    """Mark the store's server ``name`` as having all its data, so that clients read from it again.
+    """Mark the server ``name`` as having all its data, so that clients read from it again.
     Return whether this succeeded.
 
-    ``incarnation`` is the ID that the server had when its data was checked. The ID changes whenever the server loses
-    its data, and the call then has no effect.
+    A server gets a new ID whenever it loses its data. Nothing happens unless its ID is still ``incarnation``.
+
+    ``age_ms`` is the time since its data was last known to be up to date. ``access`` is the store
+    client that sends the request.
     """
     # `age_ms` says how many milliseconds ago the server's data was last compared with its replicas and found complete.
     return await _change(access, name, ChangeState(map.origin, incarnation, SERVING, age_ms=age_ms))
@@ -54,22 +64,23 @@ async def fall_behind(access: StoreAccess, map: StoreMap, name: str, incarnation
 
 
 async def begin_again(access: StoreAccess, map: StoreMap, name: str, incarnation: str, began_as: str) -> bool:
-    """Mark the store's server ``name`` as empty, so that its data is ignored until the other servers have refilled it.
-    Return whether it was marked.
+    """Mark the server ``name`` as empty, so that its data is ignored until it has been refilled.
+    Return whether this succeeded.
 
-    ``incarnation`` is the ID that the caller expects the server to have. A server's ID changes whenever it
-    loses its data, and if it has changed, nothing happens. Otherwise the server gets a new ID, which
-    records the reason ``began_as``.
+    Nothing happens unless the server's ID is still ``incarnation``. On success, the server gets a new ID.
+
+    ``began_as`` is recorded as the reason why the server is empty, such as `STALE` for data that is too old.
     """
     new = new_incarnation(name, began_as, random_id(access))
     return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, new))
 
 
 async def claim(access: StoreAccess, map: StoreMap, name: str, incarnation: str) -> bool:
-    """Claim the task of refilling the empty server ``name`` with data from the store's other servers.
-    Return whether that succeeded.
+    """Record on the empty server ``name`` that this client is refilling it, so that other clients do not start the same
+    work. Return whether this succeeded.
 
-    The claim is recorded on that server, so that no other client starts the same work.
+    The call fails if the server's ID is no longer ``incarnation``. ``access`` is the store client that sends the
+    request, and ``map`` is its list of servers.
     """
     # `incarnation` is the ID that the server had when it was found empty. The ID changes whenever the server loses its
     # data. If it has changed, nothing is recorded and the result is False.
@@ -81,17 +92,19 @@ async def _change(access: StoreAccess, name: str, change: ChangeState) -> bool:
 
 
 async def accept_loss(access: StoreAccess, began_as: str = RETURNED) -> list[str]:
-    """Accept that some of the store's servers have lost their data for good: put them back into service without
-    refilling them. Return their names.
+    """Put the store's empty servers back into service as they are, without restoring their data. Return their names.
 
-    Writes that these servers had acknowledged may be lost as a result.
+    Writes that these servers had acknowledged may be lost for good.
+
+    ``access`` is the store client that sends the requests. ``began_as`` is recorded on each server as
+    the reason why it was empty.
     """
-    # `began_as` is stored on each of these servers as the reason why it was empty. Do not pass `NEW` ("a new server")
-    # for one that was part of the store before, because other clients would then start to refill it with data.
+    # Pass `began_as=NEW` only for servers that have never been in the store. Other clients may remember a former
+    # member. If it claims to be new, they conclude that it has lost its data, and mark it as empty again.
     map = access.map
     for name, reply in (await access.execute(probe(map))).items():
-        # Add each empty server to the store explicitly. That normally happens automatically, but if the program gives
-        # the store a fixed list of servers, it does not happen until all of them answer.
+        # A server without a status record has to join before its state can be changed. Do not wait for background
+        # maintenance to do that: with a fixed list of servers, it acts only once all of them answer.
         if reply.marker is None:
             await join(access, map, name, began_as)
     diagnosis = diagnose(map, await access.execute(probe(map)))

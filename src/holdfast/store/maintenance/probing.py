@@ -44,10 +44,16 @@ def barred(diagnosis: Diagnosis) -> dict[str, Exception]:
     """Return the store's servers whose replies must not count towards a quorum, each with
     an exception that says why.
     """
-    found: dict[str, Exception] = {name: Misuse(f"node {name} {why}") for name, why in diagnosis.unusable.items()}
+    found: dict[str, Exception] = {
+        name: Misuse(f"the store cannot use one of its nodes: node {name} {why}")
+        for name, why in diagnosis.unusable.items()
+    }
     for need in diagnosis.needs:
         if need.what == AGED:
-            found[need.node] = Unavailable(f"node {need.node} was out of touch for too long")
+            found[need.node] = Unavailable(
+                f"node {need.node} was out of touch for too long, so its data is too old to use; it will be "
+                "refilled from the other nodes automatically"
+            )
     return found
 
 
@@ -56,14 +62,16 @@ SETTINGS_S = 10.0
 
 
 class ProbeMemory:
-    """What a client remembers from earlier health checks of a store's servers: when each server was last seen with all
-    its data, and which Redis eviction policy it uses.
+    """What a client remembers from earlier health checks of a store's servers.
+
+    A server can lose its data, for example in a restart. To detect that, the client remembers when it last saw each
+    server in service. It also remembers each server's Redis eviction policy.
     """
 
     def __init__(self, health: NodeHealth) -> None:
         self._health = health
-        # Maps each node to `(incarnation, time)` from the last probe that found its data complete. The incarnation is
-        # an ID that changes whenever the node loses its data.
+        # Maps each node to `(incarnation, time)` from the last probe that found it in service, rather than empty. The
+        # incarnation is an ID that changes whenever the node loses its data.
         self._served: dict[str, tuple[str, float]] = {}
         self._policies: dict[str, str] = {}
         self._settings_at = -math.inf
@@ -82,8 +90,9 @@ class ProbeMemory:
         return {name: reply._replace(evicts=self._policies.get(name, "")) for name, reply in replies.items()}
 
     def remember(self, markers: Mapping[str, NodeMarker], now: float) -> None:
-        """Record which of the store's servers had their data at the time ``now``, according to the states
-        (``markers``) that they reported.
+        """Record which servers were in service at the time ``now``, as opposed to empty and waiting for data.
+
+        ``markers`` maps each server to the status record that it reported.
         """
         self._served.update({name: (marker.incarnation, now) for name, marker in markers.items() if counts(marker)})
 
@@ -92,11 +101,13 @@ class ProbeMemory:
         return {name: incarnation for name, (incarnation, _) in self._served.items()}
 
     def history(self, map: StoreMap, now: float) -> NodeHistory:
-        """Return a summary of earlier health checks of the store's servers. It says, for example, which servers were
-        recently in service, and when each one last missed a write.
+        """Return what this client has observed of the servers in ``map``, as of the time ``now``.
+
+        The result says which servers were recently seen working with their data intact. It also says how long ago each
+        server last failed to store a write.
         """
         lately = {name for name, (_, at) in self._served.items() if now - at < LATELY_S}
-        # Normally a node has missed a write only if it refused it. A cache (a store that is not `strict`) reads each
-        # key from a single node, so there any write that the node did not confirm counts as missed.
+        # For a `strict` store, count only the writes that a node refused. A cache reads each key from a single node, so
+        # it has to be more careful. It also counts unconfirmed writes, such as those lost with a broken connection.
         missed_s = self._health.refused_s if map.strict else self._health.missed_s
         return NodeHistory(self.incarnations, lately, {name: missed_s(name) * 1000 for name in map.servers})

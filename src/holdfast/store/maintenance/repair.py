@@ -1,11 +1,13 @@
-"""Anti-entropy: brings the replicas of partitions up to date with one another, one page of records at a time.
+"""Anti-entropy repair for the replicated store: copies records to the replicas that lack them, one page at a time.
 
-A page is scanned on one node. All nodes concerned report the stamps that they have for its keys, and only the nodes
-that lack a record get it. So each record is sent once, however many nodes are scanned.
+A page of keys is read from one server. All servers involved report which version of each key they have. A record is
+then sent only to those that lack it. So each record is sent once, however many servers are scanned.
 
-A copy must not look like a new write, so it keeps its stamp, and takes along the highest fence. If a fence is above the
-newest stamp, and too few nodes have that record, its write may never have been confirmed. Then `settle` decides, so
-that all later reads agree.
+A copy must not look like a new write, so it keeps its version. It also carries the highest *fence* found on any
+replica. A fence is the minimum version that a server accepts for writes to the key.
+
+One case needs more than a copy: the newest value is on too few servers, and its version is below a fence. That write
+may never have been confirmed. `settle` then writes the key again through a quorum, so that all later reads agree.
 """
 
 from __future__ import annotations
@@ -50,19 +52,21 @@ TRIES = 5
 
 
 class CopyJob(NamedTuple):
-    """A plan for copying data between the servers of a store."""
+    """A description of data to copy between the servers of a store: which groups of keys, from where, and to where.
 
-    # The store's keys are hashed into numbered partitions. For each partition, `sources` lists nodes that together have
-    # all of its data, and `targets` lists the nodes that should receive any of that data they lack.
+    It copies nothing itself. `copy_page` does the work.
+    """
 
     map: StoreMap
+    # The nodes to copy from, for each partition (numbered group of keys). Together they have all its data.
     sources: Mapping[int, Sequence[str]]
+    # The nodes to copy to, for each partition. They receive only the records that they lack.
     targets: Mapping[int, Sequence[str]]
     random: Callable[[], float]
 
     @property
     def scanned(self) -> list[str]:
-        """The sorted names of the source servers, whose records this job has to scan in order to copy them."""
+        """The sorted names of all servers that this copy job reads from."""
         return sorted({name for names in self.sources.values() for name in names})
 
 
@@ -132,7 +136,7 @@ def _check_marker(map: StoreMap, name: str, data: bytes | None) -> None:
         raise Unavailable(f"node {name} lost its data, so it cannot take part in copying the store's data now")
     marker = markers.unpack(data)
     if marker.store != map.store:
-        raise Misuse(f"node {name} {markers.belongs_elsewhere(marker.store)}")
+        raise Misuse(f"cannot copy the store's data: node {name} {markers.belongs_elsewhere(marker.store)}")
     if marker.epoch > map.epoch:
         raise MapOutdated(
             f"this client's list of the store's nodes is outdated: node {name} already has version "
@@ -170,8 +174,8 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
         for copies, record in zip(batch, records, strict=True):
             fence = max(copies.fence, record.fence)
             if record.stamp != copies.stamp and record.stamp < fence:
-                # A client has written this key since its replicas were compared, so do not copy it now.
-                # It has to be compared again.
+                # A client has written this key since the repair decided what to copy. That decision is now outdated, so
+                # leave the key for the caller to resolve.
                 refused.append(copies.key)
                 continue
             for name in copies.targets:
@@ -214,10 +218,12 @@ def _read_values(missing: Sequence[_MissingCopies]) -> Operation[list[Record]]:
 
 
 def settle(map: StoreMap, key: RecordKey, targets: Sequence[str], random: Callable[[], float]) -> Operation[None]:
-    """Resolve a disagreement between the replicas of ``key``: block older writes, and then write the newest value to a
-    quorum of the key's servers under a new version.
+    """Make the replicas of ``key`` agree, by writing its newest value again under a new version.
 
-    The servers in ``targets`` must all accept the write, too.
+    First the replicas promise to refuse writes below the new version, as in Paxos. Then the value is written. A quorum
+    and all servers in ``targets`` must accept both steps.
+
+    ``map`` says which servers store the key. ``random`` supplies random numbers for the new version.
     """
     # Raises `Unavailable` if too few nodes answer, or if concurrent writes to the key defeat every attempt.
     sets = map.sets(key.partition)
@@ -242,8 +248,8 @@ def settle(map: StoreMap, key: RecordKey, targets: Sequence[str], random: Callab
                 return
             highest = max((stamp for reply in writes.values() for stamp in reply.highest if stamp), default=highest)
     raise Unavailable(
-        f"the replicas of the key {key.key[:40]!r} on {', '.join(names)} still differ: too few of these nodes "
-        "answer, or clients keep writing the key"
+        f"the replicas of the key {key.key[:40]!r} on {', '.join(names)} still differ after several attempts "
+        "to repair them: too few of these nodes answer, or clients keep writing the key; try again later"
     )
 
 
@@ -256,12 +262,12 @@ def _replies(answers: Mapping[str, Any], kind: type[T]) -> dict[str, T]:
 
 
 def _enough(map: StoreMap, sets: Sets, targets: Iterable[str], states: Mapping[str, str]) -> bool:
-    """Return whether a request to repair one key has been accepted by all nodes in ``targets`` and by a write
-    quorum of the key's replicas.
+    """Return whether enough nodes have accepted a request to repair one key.
+
+    All nodes in ``targets`` must have accepted it. Each replica set in ``sets`` also needs a write quorum. ``states``
+    maps each node that accepted to its state, such as SERVING.
     """
-    # Two conditions must hold: every node in `targets` has accepted, and so has a write quorum of each
-    # replica set in `sets`. `states` maps each node that accepted to its state. Nodes that have lost their
-    # data do not count towards a quorum.
+    # Nodes that have lost their data do not count towards a quorum.
     voted = {name for name, state in states.items() if _has_vote(state)}
     return set(targets) <= states.keys() and all(len(voted.intersection(names)) >= map.write for names in sets)
 
@@ -279,10 +285,10 @@ def _has_vote(state: str) -> bool:
 
 
 def deliver_page(map: StoreMap, holder: str, name: str, cursor: int) -> Operation[CopyPage]:
-    """Send the server ``name`` one page of the writes that it missed while it was unavailable (hinted handoff).
+    """Deliver one page of the writes that a server missed while it was unavailable (hinted handoff).
 
-    The server ``holder`` has kept these writes on its behalf. They are deleted from ``holder``
-    once they have been delivered.
+    ``name`` is that server. ``holder`` is the server that has kept the writes, and it deletes them after delivery.
+    ``cursor`` says where the page starts. ``map`` is used to skip keys that ``name`` no longer stores.
     """
     scanned: ScanReply = yield from send(holder, ReadHints(name, cursor, PAGE))
     hints = [hint for hint in scanned.records if any(name in names for names in map.sets(hint[0].partition))]
@@ -300,8 +306,10 @@ def deliver_page(map: StoreMap, holder: str, name: str, cursor: int) -> Operatio
 
 
 def drop_page(map: StoreMap, name: str, keeps: Callable[[int], bool], cursor: int) -> Operation[CopyPage]:
-    """Scan one page of records on the server ``name``, starting at ``cursor``, and delete those of
-    partitions that it no longer keeps.
+    """Delete the records that the server ``name`` should no longer store, from the page that starts at ``cursor``.
+
+    A record is deleted if ``keeps`` returns False for its partition (group of keys). ``map`` is the
+    store's current list of servers.
     """
     # `keeps(partition)` returns whether the server `name` is still responsible for that partition of the keys.
     scanned: ScanReply = yield from send(name, ScanRecords(cursor, PAGE))

@@ -1,4 +1,8 @@
-"""Sends requests of the background maintenance to nodes, and turns failures and refusals into errors. No I/O."""
+"""Helpers with which a store's background maintenance makes requests to servers. They turn failures
+and refusals into exceptions.
+
+The helpers are generators that yield the requests. Their caller does the actual I/O.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,9 @@ WITHIN_S = 3.0
 
 
 class MapOutdated(HoldfastError):
-    """Raised if a server knows a newer list of the store's servers than this client."""
+    """Raised if this client's map (its list of the store's servers) is outdated, because a
+    server has reported a newer one.
+    """
 
 
 class NoAnswer(Unavailable):
@@ -39,7 +45,7 @@ def send_all(requests: NodeRequests, within_s: float = WITHIN_S) -> Operation[di
         return len(answers) >= len(requests)
 
     answers: Answers = yield Round(requests, all_answered, within_s)
-    silence = NoAnswer("did not answer in time")
+    silence = NoAnswer("the node did not answer in time")
     return {name: answers.get(name, silence) for name in requests}
 
 
@@ -51,8 +57,10 @@ def send(name: str, request: NodeRequest) -> Operation[Any]:
 
 
 def checked(name: str, answer: Any) -> Sequence[Any]:
-    """Return ``answer``, the replies of the store's server ``name`` to maintenance requests. Raise an error instead if
-    the server failed, or refused one of the requests.
+    """Check the ``answer`` of the server ``name`` to a batch of requests, and return it unchanged.
+
+    ``answer`` is a list of replies, or an exception. Raise an error if it is an exception, or if the
+    server refused any request.
     """
     # The error is `Unavailable` if the node failed or lost its data, `MapOutdated` if it knows a newer list of the
     # store's nodes, and `Misuse` if it belongs to another store.
@@ -63,10 +71,13 @@ def checked(name: str, answer: Any) -> Sequence[Any]:
             continue
         if reply.why == LATER:
             raise MapOutdated(
-                f"node {name} has the later epoch {reply.said}, so this client's list of the store's nodes is out "
-                "of date"
+                f"this client's list of the store's nodes is out of date: node {name} has the later epoch "
+                f"{reply.said} (a newer version of that list)"
             )
         if reply.why == UNKNOWN_NODE:
             raise Unavailable(f"node {name} lost its data")
-        raise Misuse(f"a request of this store was refused because node {name} {belongs_elsewhere(reply.said)}")
+        raise Misuse(
+            f"the store cannot use one of its nodes: a request was refused because node {name} "
+            f"{belongs_elsewhere(reply.said)}"
+        )
     return answer  # type: ignore[no-any-return]

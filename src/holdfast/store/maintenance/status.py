@@ -1,4 +1,7 @@
-"""The status of a store, for people and programs: each node's state, what is wrong, and what the store promises."""
+"""The status report of a replicated store: each server's state, any problems, and which failures the data can survive.
+
+The report is meant for both people and programs.
+"""
 
 from __future__ import annotations
 
@@ -20,10 +23,12 @@ class NodeStatus(NamedTuple):
 
     - ``state``: "serving", "behind" (it missed writes), "empty" (it lost its data), or a text that says
       why the state is unknown.
-    - ``age_s``: how many seconds ago a comparison with the other nodes last showed that this node had all its data.
+    - ``age_s``: the seconds since this node was last known to have all its data. A comparison with the
+      other nodes establishes that.
     - ``hinted``: the unavailable nodes for which this node holds writes to deliver later.
     - ``trouble``: why the node does not answer, rejects writes, or loses values. Empty if nothing is wrong.
-    - ``synced``: True if acknowledged writes survive a restart of the node, and None if that is unknown.
+    - ``synced``: True if acknowledged writes survive a restart of the node, False if they may be lost, and
+      None if that is unknown.
     - ``evicts``: the node's policy for evicting keys when its memory is full. Empty if it never evicts any.
     """
 
@@ -105,8 +110,9 @@ def status_of(maintainer: StoreMaintainer, map: StoreMap, progress: ChangeProgre
 
 
 def unready_nodes(maintainer: StoreMaintainer, map: StoreMap) -> dict[str, str]:
-    """Return the store's servers that are not ready, each with the reason. As long as there are any, no
-    other server may be stopped.
+    """Return the store's servers that are down, refuse writes or lack data, each with the reason.
+
+    This is for rolling restarts. It is safe to stop the next server only when the result is empty.
     """
     # `maintainer` must have completed a health check of the servers already. An empty result means that any one
     # server can safely be stopped.

@@ -1,1 +1,4 @@
-"""A node of a store: how it stores and returns records, in Python and in Redis scripts."""
+"""The server side of the replicated store: the code that stores and returns records.
+
+There are two implementations, one in Lua scripts for Redis and one in Python.
+"""

@@ -1,6 +1,10 @@
-"""A node of a store in Python, over a storage of keys and values. SQLite files and the simulator use it.
+"""The server side of the replicated store, implemented in Python. It executes requests such as reads and writes.
 
-The Redis scripts in `scripts` do the same, step by step; tests/live/test_store_scripts.py compares both.
+The data is kept in any object with the `KeyValues` interface. Nodes that are SQLite files use this code, and
+so does the test simulator.
+
+Redis servers run the Lua scripts in `scripts` instead, which follow the same steps. tests/live/test_store_scripts.py
+checks that the two implementations agree.
 """
 
 from __future__ import annotations
@@ -87,9 +91,10 @@ class KeyValues(Protocol):
         ...
 
     def scan(self, space: str, cursor: int, limit: int) -> tuple[int, Iterable[tuple[bytes, bytes]]]:
-        """Return the next keys with their values, and the cursor for the next call.
+        """Return a cursor for the next call, and one page of the keys and values in the namespace ``space``.
 
-        The cursor is 0 for the first page and after the last one. Keys that exist throughout a scan are all returned.
+        Pass the cursor 0 for the first page. A returned cursor of 0 marks the last page. Every key that exists
+        throughout the scan is returned.
         """
         ...
 
@@ -107,7 +112,8 @@ class KeyValues(Protocol):
 class StoreNode:
     """One server of a key-value store, which carries out the requests of clients."""
 
-    # The caller runs each request in a transaction of the storage. `run_id` identifies the server process.
+    # This class opens no transactions on `storage`, so the caller must wrap each request in one. `run_id`
+    # identifies the server process.
 
     def __init__(self, storage: KeyValues, now_ms: Callable[[], int], run_id: str = SYNCED) -> None:
         self.run_id = run_id
@@ -271,9 +277,8 @@ class StoreNode:
         """Check that a request is meant for the store that this server belongs to, and that its sender's list of the
         store's servers is not outdated.
         """
-        # This returns a `NodeRefusal` if the check fails, and otherwise this server's status record (its marker).
-        # The record includes the version (`epoch`) of the store's list of servers, which is updated if the
-        # request carries a newer one.
+        # Return a `NodeRefusal` if the check fails, and otherwise this server's status record. If the sender has a
+        # newer list of servers, first save that list's version number (`epoch`) in the record.
         data = self._storage.get(ITSELF, _MARKER)
         if data is None:
             return NodeRefusal(UNKNOWN_NODE)

@@ -1,13 +1,21 @@
-"""A node of a store as Lua scripts for a Redis server, one for each kind of request. `node.StoreNode` does the same.
+"""The server side of the replicated store, as Lua scripts for Redis. There is one script for each kind of request.
 
-All keys of a store begin with ``holdfast:store:NAME:``, with colons in the name escaped. ``…:node`` is the node's
-marker, and ``…:00ff:KEY`` a record, where 00ff is its partition. ``…:hints:NODE`` is a hash of the records kept for
-another node, and ``…:hinted`` the set of those nodes. ``…:turn:00ff:KEY`` is the queue of clients that want to change
-a key: for each its number, and until when its place is kept. ``…:none`` never exists. The connection adds the server's
-run ID as the last argument of every script.
+`node.StoreNode` implements the same requests in Python.
 
-When you change a script, keep in mind that Lua's numbers are exact only below 2^53 and have to be written with
-``%.0f``, and that ``<`` compares strings by the server's locale.
+All Redis keys of a store begin with ``holdfast:store:NAME:``, with colons in the name escaped. After that
+prefix comes one of these:
+
+- ``node``: the server's status record (`NodeMarker`).
+- ``00ff:KEY``: the record of a user's key. Here 00ff is the key's partition number, in hex.
+- ``hints:NODE``: a Redis hash of writes that the server NODE missed, kept here for later delivery.
+- ``hinted``: the set of servers for which such writes are kept.
+- ``turn:00ff:KEY``: the queue of clients waiting to update a key. Each entry has a client ID and an expiry time.
+- ``none``: a key that never exists. The health check uses it to test whether the server accepts writes.
+
+The connection appends the Redis server's run ID to the arguments of every script.
+
+When you change a script, mind two pitfalls of Lua. Numbers are exact only below 2^53, and must be formatted with
+``%.0f``. And ``<`` compares strings by the server's locale.
 """
 
 from __future__ import annotations
@@ -120,18 +128,13 @@ def _script(body: str) -> Script:
     return Script(_NUMBERS, _BASE, body)
 
 
-# The Lua scripts that run on each Redis server of the store follow. The comment above each script lists its keys, its
-# arguments and its reply. In these comments, ORIGIN stands for two arguments: the store's ID and its epoch (the version
-# of its list of nodes). Any script may refuse a request with the reply {'-', why, detail}. It replies {'L', data} if it
-# finds data in the format of another release of holdfast.
+# The comment above each of the following Lua scripts describes its normal reply. Two other replies are possible. {'-',
+# why, detail} means that the server refuses the request, and has the fields of a `NodeRefusal`. {'L', data} means that
+# the script found `data` in the format of another release of holdfast.
 
-# The write script stores records on a node. KEYS are the node's status record, followed by the records to write. ARGV
-# are the store's ID, the version of its node list, and the new records in the order of KEYS. The reply has the node's
-# state, one letter per record, and the highest version of each rejected record. The letter is "k" if the record was
-# stored, "n" if the node has a newer one, and "f" if its version is below the key's fence (the minimum version for
-# writes). `_PLAIN_WRITE` is the script's fast path for the most common request: overwriting one value, with no fence
-# and an unchanged node list. It does nothing for other requests. It runs before the Lua functions in `_BASE` are
-# defined, because defining them takes longer than the write itself.
+# This is the fast path of the script `WRITE_RECORDS`. It handles only the most common request, an ordinary write of one
+# value, and lets all others fall through. It runs before the script's Lua helper functions are defined, because
+# defining them takes longer than the write itself.
 _PLAIN_WRITE = r"""
 if #KEYS == 2 and string.byte(ARGV[3], 2) == 0 then
   local call, unpack, new = redis.call, struct.unpack, ARGV[3]
@@ -156,6 +159,14 @@ if #KEYS == 2 and string.byte(ARGV[3], 2) == 0 then
 end
 """
 
+# This script stores records on a node.
+# KEYS: the node's status record, then the Redis key of each record to write.
+# ARGV: the store's ID, the version of its node list, then the new records in the same order.
+# Reply: the node's state, and a string with one letter per record:
+#   "k": the record was stored.
+#   "n": the node already has a newer one.
+#   "f": the record's version is below the minimum that the node accepts for this key (the fence).
+# For each "n" or "f", the reply also has the highest version that the node knows for the key.
 WRITE_RECORDS = Script(
     _NUMBERS,
     _PLAIN_WRITE,
@@ -208,9 +219,12 @@ write(KEYS[2], data)
 return {state, 'k', data}
 """)
 
-# This script queues a client that is waiting to update a key, or renews its place in that queue. KEYS[1] is the queue.
-# The arguments are the client's id and two expiry times for its place, in ms: one applies if the client is first in the
-# queue, and the other if it is not. The reply is the number of clients ahead of it.
+# This script adds a client to the queue for updating a value, or renews its place in that queue.
+# KEYS[1]: the queue.
+# ARGV[1]: the client's ID.
+# ARGV[2]: for how many ms the client may keep its turn, if it is first in the queue.
+# ARGV[3]: for how many ms its place is kept, if it has to wait.
+# Reply: the number of clients ahead of it.
 TAKE_TURN = _script(r"""
 local now, queue, ahead = milliseconds(), {}, nil
 for client, ends in string.gmatch(call('GET', KEYS[1]) or '', '(%d+) (%d+)') do
@@ -225,8 +239,10 @@ end
 return ahead
 """)
 
-# This script removes a client from the queue of clients that are waiting to update a key. Keys: the queue. Arguments:
-# the client's id. Reply: 1 if the client was first in the queue, else 0.
+# This script removes a client from the queue for updating a value.
+# KEYS[1]: the queue.
+# ARGV[1]: the client's ID.
+# Reply: 1 if the client was first in the queue, else 0.
 END_TURN = _script(r"""
 local queue, ahead = {}, nil
 for client, ends in string.gmatch(call('GET', KEYS[1]) or '', '(%d+) (%d+)') do
@@ -240,11 +256,13 @@ end
 return ahead == 0 and 1 or 0
 """)
 
-# This script stores hints: writes that this node keeps for another node that missed them (hinted handoff). It returns
-# how many it stored. KEYS are this node's status record, the hash of hints for the other node, and the set of nodes
-# that have hints here. ARGV starts with ORIGIN (the store's id and the version of its node list) and the other node's
-# name. The Redis key and record of each hint follow. If Redis is out of memory, the script reports no error, because
-# that would also fail the ordinary writes in the same batch.
+# This script stores hints: writes that another node missed, kept here for later delivery (hinted handoff).
+# KEYS[1]: this node's status record.
+# KEYS[2]: the Redis hash that holds the hints for the other node.
+# KEYS[3]: the set of all nodes for which hints are kept here.
+# ARGV: the store's ID, the version of its node list, the other node's name, then a key and a record for each hint.
+# Reply: the number of hints stored.
+# Running out of memory is not reported as an error, because that would also fail the ordinary writes in the same batch.
 STORE_HINTS = _script(r"""
 local state, refusal = admit()
 if not state then return refusal end
@@ -264,11 +282,14 @@ end
 return kept
 """)
 
-# This script reports the health of one node of the store. KEYS[1] is the node's status record. KEYS[2] is the set of
-# other nodes for which it keeps hints (writes that those nodes missed). KEYS[3] never exists, and is used to test
-# whether writes work. The arguments are the key prefix of the hints, and 1 to ask for the eviction policy. The reply
-# contains the status record, the server's time, its run ID, its error message if it refuses writes, its uptime in
-# seconds, its eviction policy, and the nodes for which it keeps hints.
+# This script reports the health of one node of the store.
+# KEYS[1]: the node's status record.
+# KEYS[2]: the set of other nodes for which this node keeps missed writes (hints).
+# KEYS[3]: a key that never exists, used to test whether writes work.
+# ARGV[1]: the prefix of the Redis keys that hold the hints.
+# ARGV[2]: '1' if the reply should include the eviction policy.
+# Reply: the status record, the server's time, its run ID, its error message if it refuses writes, its uptime in
+# seconds, and its eviction policy. After these come the names of the nodes that have hints here.
 PROBE = _script(r"""
 local tried = redis.pcall('SET', KEYS[3], '', 'XX') -- changes nothing, but fails whenever other writes would
 local refuses = type(tried) == 'table' and tried.err or ''
@@ -307,11 +328,14 @@ end
 return write_marker(ARGV[1], epoch, ARGV[3], ARGV[4], run, compared)
 """)
 
-# This script changes the state of a store's node, for example from empty to serving. KEYS[1] is the node's
-# status record. The arguments are the store's ID, the version of its node list, the node's expected incarnation,
-# the new state, a new incarnation (or ''), and how long ago the node's data was last complete (or ''). An
-# incarnation is an ID that changes whenever the node loses its data. The script returns 1 on success, and 0 if
-# the incarnation is not the expected one.
+# This script changes the state of a store's node, for example from empty to serving.
+# KEYS[1]: the node's status record.
+# ARGV[1], ARGV[2]: the store's ID, and the version of its node list.
+# ARGV[3]: the ID that the node is expected to have. This ID (`incarnation`) changes whenever the node loses its data.
+# ARGV[4]: the new state.
+# ARGV[5]: a new ID for the node, or '' for no change.
+# ARGV[6]: how many ms ago the node was last known to be up to date, or '' for no change.
+# Reply: 1 on success, or 0 if the node does not have the expected ID.
 CHANGE_STATE = _script(r"""
 local state, incarnation, compared = admit()
 if not state then return incarnation end
@@ -386,9 +410,10 @@ for _, part in ipairs(page[2]) do reply[#reply + 1] = part end
 return reply
 """)
 
-# This script deletes hints (writes kept for a node that missed them) after they have been delivered. Its key is the
-# hash with the hints for that node. Its arguments are the stored key and the version stamp of each delivered hint. It
-# returns the number of hints deleted.
+# This script deletes hints (writes kept for a node that missed them) after they have been delivered.
+# KEYS[1]: the Redis hash that holds the hints for that node.
+# ARGV: for each delivered hint, its field in that hash and its version. A hint with a newer version is kept.
+# Reply: the number of hints deleted.
 DROP_HINTS = _script(r"""
 local dropped = 0
 for i = 1, #ARGV - 1, 2 do
@@ -398,9 +423,10 @@ end
 return dropped
 """)
 
-# This script deletes stored values that this node is no longer responsible for, and returns how many it deleted. KEYS
-# are the node's status record, followed by the keys of the values to delete. ARGV is ORIGIN (the store's id and the
-# version of its node list), followed by the version stamp of each value.
+# This script deletes values that this node is no longer responsible for.
+# KEYS: the node's status record, then the Redis key of each value to delete.
+# ARGV: the store's ID, the version of its node list, then the version of each value. A newer value is kept.
+# Reply: the number of values deleted.
 DROP_RECORDS = _script(r"""
 local state, refusal = admit()
 if not state then return refusal end

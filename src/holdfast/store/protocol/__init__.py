@@ -1,1 +1,1 @@
-"""Reads and writes of a store that a quorum of nodes confirms. No I/O."""
+"""The client side of the replicated store's protocol: quorum reads and quorum writes. No I/O."""

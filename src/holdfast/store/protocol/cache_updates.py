@@ -1,13 +1,16 @@
-"""Changes of a value that depend on the present one, such as a counter, in a cache or on a single node. No I/O.
+"""Read-modify-write updates, such as incrementing a number, for a store that is a cache or
+has only one replica. No I/O.
 
-There, no quorums can decide between two clients, so the first node of the key decides. A client reads the
-key, and sends that node the next record, whose counter is one higher, with a fence directly above it. So if several
-clients have read the same record, the node accepts the first of their writes, and the fence refuses the others. These
-clients read again. The other nodes of the key get a copy of each record that the first node has accepted.
+Such a store cannot use quorums to order concurrent updates. Instead, the key's first replica decides which update wins.
 
-If the first node does not answer for a second, the next one takes its place until it does. Clients can disagree about
-that for a few seconds, after a node has failed or come back. Then two changes at the same time may go to different
-nodes, and both may be accepted.
+A client reads the key, and sends the new value to that replica with the next version number. The write also
+tells the replica to accept only later version numbers from then on. So if several clients have read the same
+value, only the first write succeeds. The other clients read again and retry. Each accepted write is then copied
+to the key's other replicas.
+
+If the first replica does not answer for a second, the next one stands in until it is back. For a few seconds after a
+replica fails or returns, clients may disagree about which one decides. Two concurrent updates may then go to different
+replicas, and both may be accepted.
 """
 
 from __future__ import annotations
@@ -42,20 +45,21 @@ change cannot replace it unseen. The writer stays above those of imported values
 def update(
     run: OperationRun, key: RecordKey, change: Callable[[Record, WriteStamp], Record | None]
 ) -> Operation[Record | None]:
-    """Read, modify and write the value of ``key``, using the function ``change`` to compute the new value. Retry if
-    another client changes the key in between.
+    """Read ``key``, compute a new value with the function ``change``, and write it. Retry if another client
+    changes the key in between.
 
-    This is for stores that have no quorums to order concurrent updates, such as caches.
+    One replica decides between concurrent updates. This is for stores that cannot use a quorum for that, such as
+    caches. ``run`` sends the requests and keeps track of the deadline.
     """
-    # `change` receives the key's newest record and the version stamp to give the new record. It may be called several
-    # times. If it returns None, nothing is written, and this function returns None.
+    # `change(record, version)` gets the key's newest record and the next version, and returns the new record. It may be
+    # called several times. If `change` returns None, nothing is written, and the result is None.
     tries = 0
     while True:
         first, records = yield from _read_copies(run, key)
         present, newest = records[first], max(records.values(), key=lambda record: record.stamp)
         if present.stamp < newest.stamp:
-            # Updates of a key go to its first replica (`first`), which decides between concurrent ones. That replica's
-            # value is out of date, so write the newest value to it before applying the change.
+            # All updates of this key go through one replica, `first`, which puts them in order. That replica has an
+            # outdated value, so bring it up to date before applying the change.
             if newest.stamp < present.fence:
                 newest = newest._replace(stamp=run.context.next_stamp(present.highest))
             yield from _write_to(run, first, key, newest)
@@ -162,17 +166,15 @@ class _CopiesPoll(ReadPoll):
 class _NodeWrite(QuorumPoll):
     """A write of one value to one server."""
 
-    # `accepted` is None until the server has answered. `unknown` is true if an earlier attempt at this
-    # write got no reply. The server may have accepted that attempt, so a refusal of the retry does not
-    # prove that nothing was written.
-
-    # Wait longer than usual for the reply to this write. If it timed out and was sent again, the second reply might not
-    # show whether the first attempt had succeeded.
+    # `patience` multiplies the usual timeout. A long timeout avoids sending the write twice, because the second reply
+    # might not show whether the first attempt had succeeded.
     patience = PATIENCE
 
     def __init__(self, name: str, key: RecordKey, record: Record) -> None:
         super().__init__()
+        # Whether the server accepted the write, or None until it has answered.
         self.accepted: bool | None = None
+        # True if an earlier attempt got no reply. The server may have stored the value then, even if it refuses now.
         self.unknown = False
         self._name, self._written = name, (key, record)
         self._began_with: StoreMap | None = None
@@ -180,8 +182,8 @@ class _NodeWrite(QuorumPoll):
 
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
-        # `accepted` is None while the write's outcome is unknown. Set it to False (refused) if the store's node list
-        # (`map`) has changed since the first attempt, because a different node may now be responsible for the key.
+        # If the list of nodes (`map`) has changed since the first attempt, this node may no longer be the right one for
+        # the key. So end the write as if it had been refused. Otherwise the outcome is still open (None).
         self.accepted = None if self._began_with in (None, map) else False
         self._began_with = self._began_with or map
 
@@ -210,7 +212,10 @@ class _NodeWrite(QuorumPoll):
 
 
 class _CopyPoll(WritePoll):
-    """A write that replicates a value, which one server has already accepted, to the key's other servers."""
+    """A quorum write that copies a value to the remaining replicas of a key, after one replica has accepted it.
+
+    It counts the replicas' acknowledgements, including that first one.
+    """
 
     # `first` is the server that has already accepted the record. If the store requires only one acknowledgement per
     # write, the replies of the other servers are not awaited.

@@ -1,12 +1,21 @@
-"""CASPaxos on one key (Rystsov 2018): conditional writes, operations with a token, and writes that a fence has refused.
+"""CASPaxos (Rystsov 2018), the consensus protocol that the replicated store runs for a single key. No I/O.
 
-Such an operation first raises the key's fence on a write quorum, and learns the newest record of these nodes. Then it
-writes under the very stamp of that fence, so that its write comes directly after the record. Every older write that had
-no quorum until then is refused from now on.
+It is used for conditional writes, and for reads and writes with a fencing token. An ordinary write also falls back on
+it when servers have refused that write as outdated.
 
-A write that was refused may still be stored on some nodes, and a later operation may restore it from there. So the next
-try compares the newest record with the refused write. If they are the same, the write is done. If the newest record is
-older, the write has no quorum, and will never get one. If it is newer, the outcome cannot be known.
+An operation has two phases:
+
+- Prepare: the client picks a new version number. A write quorum of servers promises to refuse writes with a lower one.
+  This minimum is called the key's *fence*. The servers also return their records of the key.
+- Write: the client writes with exactly that version number. So its write comes directly after the newest of those
+  records. An older write that has not reached a quorum yet can no longer reach one.
+
+A refused write may still be stored on some servers, and a later operation may pick it up from there. So a retry first
+compares the key's newest record with the refused write:
+
+- If they are the same, the write has succeeded after all.
+- If the record is older, the write has no quorum, and will never get one.
+- If the record is newer, it is impossible to tell whether the write took effect.
 """
 
 from __future__ import annotations
@@ -25,8 +34,9 @@ class ConditionalWrite:
     condition, as in a compare-and-swap.
     """
 
-    # `expects` is the condition. It is called with the key's newest record, and may change this object's `value` and
-    # `expires_ms`. If it returns False, nothing is written, and `conflict` is set.
+    # `expects(record)` is called with the key's newest record, and returns whether to write. If it returns False,
+    # nothing is written, and `conflict` is set. To base the write on that record, the callback may also set this
+    # object's `value` and `expires_ms`.
 
     def __init__(
         self,
@@ -50,8 +60,9 @@ class ConditionalWrite:
         return bool(self._tried)
 
     def refused(self, stamp: WriteStamp, votes: VoteCount) -> None:
-        """Record that an attempt to carry out this write failed to get a quorum. ``stamp`` is the version that the
-        attempt used, and ``votes`` holds the servers' replies.
+        """Record that an attempt at this write did not reach a quorum.
+
+        ``stamp`` is the version number that the attempt used. ``votes`` has the servers' replies.
         """
         # A failed attempt may still have stored the value on some nodes, so remember its version stamp, unless it
         # is certain that no node did.
@@ -78,11 +89,11 @@ class ConditionalWrite:
 def read(run: OperationRun, key: RecordKey, highest: WriteStamp, token: int | None = None) -> Operation[Record]:
     """Read the newest record of ``key`` from a quorum of the store's servers, using the CASPaxos consensus protocol.
 
-    ``run`` is the operation in progress, which sends the requests. ``highest`` is the highest version seen for the key
-    so far. Raise `StaleToken` if the key was already used with a fencing token higher than ``token``.
+    ``run`` sends the requests and keeps track of the deadline. ``highest`` is the highest version seen for the key so
+    far. Raise `StaleToken` if the key was already used with a fencing token higher than ``token``.
     """
-    # If the caller passes a fencing `token` that differs from the one stored with the record, this read also rewrites
-    # the record under `token`. Later writes with a lower token are then refused.
+    # A read with a fencing `token` must lock out earlier lock holders. So if the record has a different token, it is
+    # written back with this one. From then on, writes with a lower token are refused.
     context = run.context
     while True:
         fence = context.next_stamp(highest, token)
@@ -106,10 +117,13 @@ def read(run: OperationRun, key: RecordKey, highest: WriteStamp, token: int | No
 
 def write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest: WriteStamp) -> Operation[Record]:
     """Perform the conditional write ``change`` on ``key``, using the CASPaxos protocol. Nothing is written unless the
-    key's newest value meets the write's condition.
+    key's newest value meets the condition.
 
-    ``highest`` is the highest version stamp known for the key. Raises `StaleToken` if the key has already been used
-    with a higher fencing token than that of this write.
+    ``run`` sends the requests and keeps track of the deadline. ``highest`` is the highest
+    version seen for the key so far.
+
+    ``change`` may carry the fencing token of a lock. Raise `StaleToken` if a later lock
+    holder has already used the key.
     """
     try:
         return (yield from _write(run, key, change, highest))

@@ -1,11 +1,12 @@
-"""Values that are copied into a store from elsewhere, such as an export, while clients use it. No I/O.
+"""Imports values into a replicated store, for example from an export file, while clients keep using the store. No I/O.
 
-A copy must not replace what a client of the store has written, not even at the same moment. So its stamp has a lower
-writer than those of clients: of two writes with the same counter, that of the client wins. The stamp also shows that
-the value is a copy, so that a later copy of the same key may replace it.
+An imported value must not overwrite a client's write, even a concurrent one. Two concurrent writes can get the same
+version number except for its last part, the writer ID. The higher ID then wins. Imports always use lower IDs than
+clients, so the client wins. A low ID also marks the value as imported, so a later import may replace it.
 
-The writer is random nevertheless. An import may not see the write of an interrupted one, and two values with the same
-stamp would look equal to reads and to the repair.
+Each import picks its low ID at random. A fixed ID would be unsafe, because an import may not see a value left by
+an earlier, interrupted import. Two different values could then get the same version. Reads and replica repair
+would take them for equal.
 """
 
 from __future__ import annotations
@@ -38,13 +39,14 @@ class CopyRules(NamedTuple):
 def copy_in(
     run: OperationRun, copies: Sequence[tuple[RecordKey, bytes | None, int]], rules: CopyRules
 ) -> Operation[list[str]]:
-    """Write imported values into the store, and return the outcome for each. Keys that the store's clients have written
-    or deleted are skipped, unless ``rules`` allows replacing them.
+    """Import values into the store, for example from an export file, and return the outcome for each.
 
-    Each of the ``copies`` is a key, a value, and an expiry time in milliseconds.
+    Each of the ``copies`` is a key, a value, and an expiry time in milliseconds. Keys that the store's clients
+    have written or deleted are skipped, unless ``rules`` allows replacing them. ``run`` sends the requests and
+    keeps track of the deadline.
     """
-    # A value of None in `copies` means that the key is to be deleted. That happens only if its current value came from
-    # an earlier import, not from a client.
+    # A value of None in `copies` asks to delete the key. The key is deleted only if its current value was imported too.
+    # A value that a client wrote is never deleted.
     found = yield from run.read([key for key, _, _ in copies])
     now_ms, writer = run.context.wall_ms(), copy_writer(run.context.random())
     outcomes: list[str] = []

@@ -1,7 +1,10 @@
-"""Reads of a cache from one node each, in a single round, while all is well.
+"""The fast read path for a store that is used as a cache: each key is read from one server, in one round trip.
 
-Keys for which that does not succeed are read by `RegisterProtocol` instead: their node does not answer, lost its data,
-or has another epoch, or their partition is moving.
+A key falls back on the regular read in `RegisterProtocol` in these cases:
+
+- Its server does not answer, or has lost its data.
+- Its server and this client have different versions of the store's server list.
+- The key is being moved to other servers.
 """
 
 from __future__ import annotations
@@ -53,10 +56,10 @@ class FastReads:
         return self._available
 
     def get(self, until: float, key: bytes, now_ms: int) -> Operation[Any]:
-        """Read ``key`` from a single replica, giving up at the deadline ``until``.
+        """Try to read ``key`` from a single replica, and return its value. Give up at the deadline ``until``.
 
-        Return the value, None if the key has no value or it has expired by ``now_ms``, or `MISSED` if this fast read
-        failed and a regular read is needed.
+        Return None if the key has no value, or if the value has expired by the time ``now_ms``. Return `MISSED` if no
+        replica gave a usable reply. The caller must then do a regular read.
         """
         map, health = self._registers.map, self._health
         health.count_request()
@@ -81,9 +84,11 @@ class FastReads:
     def get_many(
         self, until: float, keys: Mapping[K, bytes], now_ms: int, found: dict[K, bytes]
     ) -> Operation[dict[K, bytes]]:
-        """Read each of ``keys`` from only one of the servers that store it, and add the values to ``found``.
+        """Read each of ``keys`` from only one of its replicas, and add the values to ``found``.
 
         Return the keys for which this failed. The caller must read those from a quorum of servers.
+
+        ``until`` is the deadline for the read. Values that have expired by the time ``now_ms`` are left out.
         """
         map, health = self._registers.map, self._health
         health.count_request()
@@ -116,11 +121,12 @@ class FastReads:
         return {key: keys[key] for group, _ in groups.values() for key in group}
 
     def _valid(self, map: StoreMap, name: str, answer: Any) -> ValuesReply | None:
-        """Return the reply of the server ``name`` to a read, provided that it can be trusted
+        """Return the reply of the server ``name`` to a read, or None if it cannot be trusted
         without asking another replica.
 
-        ``answer`` is that server's list of replies, or an exception. Return None if the request failed, if the server
-        may have missed writes, or if its version of the store's node list differs from ``map``.
+        ``answer`` is the raw result of the request: a list with that one reply, or an exception. The reply is
+        not trusted if the server may have missed writes. It is also not trusted if the server uses a
+        different server list than ``map``.
         """
         # The node was healthy when this read was sent, but check again. If it has refused a write since then, the value
         # that it returned may be stale.

@@ -1,7 +1,11 @@
-"""Repeats the requests of a poll until a quorum has answered or the time is up, and explains failures.
+"""The retry loop for the store's quorum reads and writes. It repeats requests until enough servers have answered or
+time runs out, and builds the error message for a failure.
 
-Nodes that do not answer are asked again after growing pauses, as far as the client's budget for retries allows. If a
-node reports a later epoch, the newer map is requested, and the votes are counted again by that map.
+One such read or write is called a *poll* (`QuorumPoll`). Servers that do not answer are asked again after growing
+pauses, within the client's retry budget.
+
+A server may report that the store's list of servers has changed. The client then loads the new list, and
+starts the poll again with it.
 """
 
 from __future__ import annotations
@@ -70,20 +74,20 @@ class PollingContext:
             self.given_up = frozenset(name for name in self.map.servers if not self.health.is_well(name))
 
     def try_s(self, keys: Iterable[RecordKey], needed: int) -> float | None:
-        """Return the timeout in seconds for an operation on ``keys``, or None if the normal timeout applies.
+        """Return a shortened timeout in seconds for an operation on ``keys``, if some of their servers have stopped
+        answering. Return None if the normal timeout applies.
 
-        The timeout is shorter if servers that store these keys have stopped answering, so that the operation does not
-        wait long for them. It also depends on whether each key still has ``needed`` responding servers, the number
-        that the operation requires.
+        The operation requires ``needed`` servers for each key. If fewer than that still answer, the timeout is shorter
+        still. A result of 0 means that the operation should fail at once.
         """
-        # The result is None if all servers that store these keys are responding. It is `PARTLY_S` if some are not,
-        # but at least `needed` are. With fewer than that, it is `TRIAL_S`, a short timeout for testing whether the
-        # servers are back. After such a test has failed, it is repeated only every `TRIAL_EVERY_S` seconds, and
-        # the result is 0 in between.
+        # Servers that have answered again no longer count as down (`given_up`).
         self.given_up = frozenset(name for name in self.given_up if not self.health.is_well(name))
         sets = [names for key in keys for names in self.map.sets(key.partition)] if self.given_up else []
         if all(len(set(names) - self.given_up) >= needed for names in sets):
+            # Every key has enough working servers. Shorten the timeout only if one of its other servers is down.
             return None if all(map(self.given_up.isdisjoint, sets)) else PARTLY_S
+        # Too many servers are down, so allow only a short trial to see whether they are back. Once a trial has failed,
+        # allow only one every `TRIAL_EVERY_S` seconds. Other operations get a timeout of 0, and fail at once.
         if self._trials_fail:
             if self.health.now() < self._trial_at:
                 return 0.0
@@ -106,8 +110,8 @@ class PollingContext:
             token = highest.token
         elif highest.token > token:
             raise StaleToken(
-                f"fencing token {token} is older than {highest.token}, with which a newer lock holder has "
-                "since read or written this key"
+                f"fencing token {token} is older than {highest.token}: a newer lock holder has since read or "
+                "written this key"
             )
         return WriteStamp(token, highest.counter + 1, self.new_writer())
 
@@ -115,8 +119,8 @@ class PollingContext:
         """Return a copy of ``record`` that has the same value but the newer version ``stamp``, for writing that
         value to the servers again.
         """
-        # A record without a value is a tombstone, whose `expires_ms` holds the time of the deletion. Reset that to now,
-        # so that all nodes keep the tombstone equally long.
+        # A record without a value marks a deleted key. Servers keep it for a fixed period, counted from `expires_ms`.
+        # Restart that period now, so that it ends at the same time on all servers.
         expires_ms = self.wall_ms() if record.value is None else record.expires_ms
         return Record(stamp, record.value, expires_ms, stamp)
 
@@ -203,11 +207,12 @@ class OperationRun:
         yield Round(NO_REQUESTS, _never, max(0.0, min(delay_s, self.left_s)))
 
     def check_reachable(self, keys: Iterable[RecordKey], needed: int) -> None:
-        """Make an operation on ``keys`` fail quickly if their servers are known to have stopped answering. This applies
-        only if the store's option ``fail_fast`` is set.
+        """Make this operation fail quickly if servers that store ``keys`` are known to be down. This applies only if
+        the store's option ``fail_fast`` is set.
 
-        The operation's deadline is shortened. If fewer than ``needed`` servers still answer for some key, `Unavailable`
-        may be raised at once instead.
+        If each key still has ``needed`` working servers, the operation gets at most `PARTLY_S` seconds. Otherwise
+        it gets `TRIAL_S` seconds, to test whether the servers are back. If such a test has just failed,
+        `Unavailable` is raised at once.
         """
         if self.context.given_up:
             try_s = self.context.try_s(keys, needed)
@@ -220,8 +225,11 @@ class OperationRun:
                 self._until = min(self._until, self._health.now() + try_s)
 
     def settle(self, poll: QuorumPoll) -> Operation[None]:
-        """Run ``poll``, a quorum read or write, repeating its requests until enough servers have
+        """Send the requests of a quorum read or write, and repeat them until enough servers have
         answered or time runs out.
+
+        ``poll`` supplies the requests and counts the replies. A timeout raises no error, so the caller
+        must check ``poll.settled``.
         """
         context, health = self.context, self._health
         map, began, tries = context.map, health.now(), 0
@@ -246,9 +254,9 @@ class OperationRun:
                 if context.map.is_static and context.map.epoch < poll.later_epoch:
                     raise Misuse(
                         f"the nodes of the store {map.name!r} were changed, so the fixed list of nodes that "
-                        "this client was given is out of date; replace that list with "
-                        f"ShardedStore(holdfast.connect(URL), name={map.name!r}), which reads the current "
-                        "list from the engine at URL"
+                        "this client was given is out of date; open the store with "
+                        f"ShardedStore(holdfast.connect(URL), name={map.name!r}) instead, where URL is the "
+                        "lock server that keeps the current list"
                     )
                 poll.known_epoch, poll.later_epoch = poll.later_epoch, 0
             if tries or not health.may_retry():

@@ -1,7 +1,11 @@
-"""Reading records from a quorum: which nodes to ask, whose answers count, and when there are enough. No I/O.
+"""Quorum reads in the replicated store: which servers to ask, whose replies count, and when there are enough. No I/O.
 
-An answer counts if its node belongs to the store, has the epoch of the client's map, and still has everything that it
-ever acknowledged. A node that lost its data has no vote until the others have filled it.
+A server's reply counts only if all of these are true:
+
+- The server belongs to this store.
+- It has the same version of the store's server list as the client.
+- It still has every write that it ever acknowledged. After losing its data, it counts again only once the data has been
+  copied back from other servers.
 """
 
 from __future__ import annotations
@@ -38,8 +42,9 @@ _RESULTS = frozenset((RecordsReply, WriteReply, FenceReply))
 
 
 class ForgotData(Unavailable):
-    """Raised for a server of the store that is new or has lost its data, and whose replies therefore do
-    not count towards a quorum.
+    """The error that a read or write records for a server that does not have its share of the store's data yet.
+
+    The server has lost its data, or is new. Its replies do not count towards a quorum.
     """
 
 
@@ -76,14 +81,18 @@ class QuorumPoll:
         self._map = map
 
     def requests(self, health: NodeHealth) -> NodeRequests:
-        """Return the next requests of this quorum read or write, by server name. ``health`` says
-        which servers are slow or down.
+        """Return the requests to send in the next attempt to reach a quorum. The result maps each
+        server's name to its requests.
+
+        ``health`` says which servers are slow or down.
         """
         raise NotImplementedError
 
     def hedge(self, health: NodeHealth) -> NodeRequests:
-        """Return hedged requests: extra requests for further servers, to send when those asked first are slow.
+        """Return backup requests to send to other servers if the first ones are slow to answer (hedged requests).
         By default there are none.
+
+        ``health`` says which servers are slow or down.
         """
         return {}
 
@@ -175,8 +184,10 @@ class ReadPoll(QuorumPoll):
         return self.hedge(health)
 
     def hedge(self, health: NodeHealth) -> NodeRequests:
-        """Return read requests to additional replicas, by server, because the servers that were asked first
+        """Return read requests for replicas that have not been asked yet. They serve as a backup when other replicas
         are slow (hedged requests).
+
+        The result maps each server's name to its requests. ``health`` is used to pick healthy servers first.
         """
         # No server is asked twice during the same attempt to read.
         self._health, self._incarnations = health, health.incarnations
@@ -234,8 +245,8 @@ class ReadPoll(QuorumPoll):
     def _is_known(self, name: str, marker: NodeMarker) -> bool:
         """Return False if the server ``name`` seems to have lost its data, and True otherwise.
 
-        A loss is assumed if this client has seen the server in use, but the state that it now reports
-        (``marker``) is that of a new server.
+        ``marker`` is the status record that the server has just sent. Suppose it says that the server joined as a new
+        one, but this client remembers the server under another ID. Then the server has probably been wiped.
         """
         # Replies from a server that seems to have lost its data do not count towards a quorum until a background health
         # check has examined that server.
@@ -256,18 +267,18 @@ class ReadPoll(QuorumPoll):
                 self._pending.pop(index, None)
 
     def end(self) -> None:
-        """Stop waiting for the servers that have not answered yet."""
+        """End the current attempt of this quorum read, and stop waiting for the servers that have not answered."""
         silent = self._sent.keys() - self._counted
         self._poor |= silent
         super().end()
-        # Some replies were set aside because their nodes may have missed writes. In a store that is used as a cache,
-        # such a reply can be stale, so give the nodes that have not answered one more chance before using it.
+        # `_fallback` holds the replies of nodes that may have missed writes. A cache has no overlapping quorums that
+        # would correct a stale reply. So a cache first gives the silent nodes one more attempt to answer.
         waits = bool(silent) and not self._map.strict and not self._waited
         self._waited = self._waited or waits
         if self._pending and not waits:
-            # Too few up-to-date nodes have replied, so fall back on the replies of nodes that may have missed writes.
-            # These can count towards a quorum because, except in a store used as a cache, such a node still has every
-            # write that it acknowledged.
+            # Too few up-to-date nodes have replied, so also count those that may have missed writes. In a strict store
+            # this is safe: a quorum only requires that each node still has the writes that it acknowledged. A cache
+            # accepts the risk of a stale value.
             for name, keys, records in self._fallback:
                 self._add(name, keys, records)
         self._fallback.clear()
@@ -289,5 +300,5 @@ class ReadPoll(QuorumPoll):
 
 def _refused(name: str, refusal: Any) -> Exception:
     if isinstance(refusal, NodeRefusal) and refusal.why == FOREIGN:
-        return Misuse(f"node {name} {markers.belongs_elsewhere(refusal.said)}")
+        return Misuse(f"the store cannot use one of its nodes: node {name} {markers.belongs_elsewhere(refusal.said)}")
     return ForgotData(f"node {name} was restarted, lost its data or is new, and has not joined the store yet")

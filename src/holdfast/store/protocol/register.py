@@ -1,11 +1,19 @@
-"""Reads and writes of a store, which are confirmed by quorums of nodes. No I/O, no clock.
+"""The operations of the replicated store, such as get, set and compare-and-set, built on quorums of
+servers. No I/O, no clock.
 
-In a strict store each key is a multi-writer register (Attiya, Bar-Noy and Dolev 1995). A read takes the newest record
-of a read quorum, and writes it back if the nodes differ (read repair). A write first reads the highest stamp, and then
-writes above it. Compare-and-set and operations with a token use `caspaxos`, and so do plain operations if a fence is in
-their way. In a cache a read asks one node, and stamps come from the clock.
+A *strict* store is one whose quorums overlap. Each of its keys is a multi-writer register
+(Attiya, Bar-Noy and Dolev 1995):
 
-While a partition moves, every operation needs a quorum in its old and in its new set of nodes.
+- A read asks a read quorum, and takes the newest record. If the servers differ, it writes that
+  record back (read repair).
+- A write first reads the key's highest version, and then writes with a higher one.
+- Compare-and-set uses the consensus protocol in `caspaxos`, and so do operations with a fencing token. That protocol
+  makes servers refuse older versions. An ordinary operation that is refused for this reason switches to `caspaxos` too.
+
+A store that is not strict is a *cache*. A read asks only one server, and a write takes its version from the clock.
+
+While keys are being moved to other servers, every operation on them needs a quorum of both
+the old and the new replicas.
 """
 
 from __future__ import annotations
@@ -32,8 +40,8 @@ SAME_MS = -1
 class WriteItem(NamedTuple):
     """A value to write to a key, or None to delete the key."""
 
-    # `expires_ms` is the expiry time in milliseconds since 1970, by the servers' clocks, or 0 for never. In a
-    # compare-and-set (`cas`) it may also be `SAME_MS`, which keeps the current expiry time.
+    # `expires_ms` is the expiry time in milliseconds since 1970, by the servers' clocks, or 0 for never. A
+    # compare-and-set may also pass the special constant `SAME_MS`, to leave the key's expiry time unchanged.
 
     key: bytes
     value: bytes | None
@@ -73,13 +81,13 @@ class RegisterProtocol:
 
     @property
     def given_up(self) -> Container[str]:
-        """The servers that operations do not wait for now, because they did not answer lately."""
+        """The servers that have recently stopped answering. Operations do not wait long for them."""
         return self._context.given_up
 
     # The following methods read values from the store.
 
     def get(self, key: bytes, until: float, *, spread: bool = False) -> Operation[Record]:
-        """Return the newest value of a key."""
+        """Return the newest record of ``key``. Give up at the deadline ``until``."""
         return (yield from self.get_many((key,), until, spread=spread))[0]
 
     def get_many(self, keys: Sequence[bytes], until: float, *, spread: bool = False) -> Operation[list[Record]]:
@@ -118,7 +126,9 @@ class RegisterProtocol:
     # The following methods write keys.
 
     def set(self, item: WriteItem, until: float) -> Operation[WriteStamp]:
-        """Write the value of a key, and return the version of the write."""
+        """Write ``item``, which has a key and its new value, and return the version of the write. Give up
+        at the deadline ``until``.
+        """
         return (yield from self.set_many((item,), until))[0]
 
     def set_many(self, items: Sequence[WriteItem], until: float) -> Operation[list[WriteStamp]]:
@@ -156,9 +166,10 @@ class RegisterProtocol:
         return (yield from self._ensure(run, key, record, votes, token))
 
     def cas(self, item: WriteItem, version: WriteStamp | None, until: float) -> Operation[tuple[bool, Record]]:
-        """Write a value if the key still has the given version.
+        """Compare and set: write ``item.value`` to ``item.key``, but only if the key's version is still ``version``.
+        Give up at the deadline ``until``.
 
-        Return whether it was written, and the present value.
+        Return whether the value was written, and the record that the key has afterwards.
         """
         key, run = self._begin_strict(item.key, until, "compare-and-set")
         (heads,) = yield from run.read([key], heads=True)
@@ -181,11 +192,15 @@ class RegisterProtocol:
         *,
         always: bool = False,
     ) -> Operation[Record | None]:
-        """Replace the value of a key by what the function ``change`` returns for it, in one atomic step."""
-        # `change` is called with the current record, or with None if the key has no value. It may be called several
-        # times. This method returns the new record, or writes nothing and returns None if `change` returns None. If
-        # `change` never does that, pass `always=True` to save a round trip. In a store that is configured as a cache,
-        # the update may not be atomic just after one of the key's nodes has failed or come back.
+        """Atomically replace the value of ``key`` with the result of the function ``change``. Return the new record.
+
+        ``change`` gets the current record, or None if the key has no value. It may be called several times.
+
+        ``change`` can cancel the update by returning None, and this method then returns None too. If it never cancels,
+        pass ``always=True`` to save a round trip.
+
+        In a store that is used as a cache, the update may not be atomic just after a node has failed or come back.
+        """
         if self.map.strict and self.map.replicas > 1:
             highest = NONE
             if not always:
@@ -228,7 +243,10 @@ class RegisterProtocol:
     def copy_in(
         self, copies: Sequence[tuple[bytes, bytes | None, int]], rules: CopyRules, until: float
     ) -> Operation[list[str]]:
-        """Write the imported values in ``copies`` to the store, overwriting existing data only as ``rules`` allow.
+        """Import values into the store, for example from an export file. Give up at the deadline ``until``.
+
+        ``copies`` has the keys, values and expiry times to import. ``rules`` says whether they may overwrite what
+        clients have written or deleted.
 
         Return an outcome for each: "written", "same" (the store already had it) or "kept" (the store kept
         its own value or deletion).
@@ -265,9 +283,9 @@ class RegisterProtocol:
                     if votes.overtaken or votes.lost:
                         late[index] = votes.highest
                         if self.map.strict and not votes.nowhere:
-                            # The write failed, but a node may have stored it before another client overwrote
-                            # it. A plain retry could then apply it twice, so retry it as a conditional write
-                            # (using the CASPaxos protocol).
+                            # A node may have stored this failed write, so readers may have seen it before another
+                            # client's value replaced it. A plain retry would then bring the old value back. So retry
+                            # with CASPaxos, which checks what became of the first attempt.
                             change = caspaxos.ConditionalWrite(records[index].value, records[index].expires_ms)
                             change.refused(records[index].stamp, votes)
                             records[index] = yield from caspaxos.write(run, keys[index], change, late.pop(index))
@@ -297,9 +315,9 @@ class RegisterProtocol:
         map = self.map
         if not map.strict:
             raise Unsupported(
-                f"{what} does not work in a cache, that is, a store whose quorums need not overlap: the store "
-                f"{map.name!r} has replicas={map.replicas}, write={map.write}, read={map.read}, but this "
-                "operation needs read + write > replicas and 2 * write > replicas"
+                f"{what} does not work in a cache: it needs overlapping quorums (read + write > replicas and "
+                f"2 * write > replicas), but the store {map.name!r} has replicas={map.replicas}, "
+                f"write={map.write}, read={map.read}"
             )
         return RecordKey(map.partition(key), key), self._context.begin(until)
 

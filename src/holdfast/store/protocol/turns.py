@@ -1,9 +1,10 @@
-"""Turns of clients that change the same key: each builds on the value of the one before. No I/O.
+"""A queue that lets clients update the same key one at a time, in order of arrival. No I/O.
 
-CASPaxos keeps such changes apart by itself, but clients that use it at the same moment refuse one another's writes, and
-then some of them cannot know whether theirs was accepted. So they take turns, in the order in which they came. The
-first node of the key that answers keeps their queue. A turn ends by itself after `TURN_MS`, and guards nothing: a
-client goes on without one if that node does not answer.
+Concurrent updates are already safe without the queue, because they use CASPaxos. But they make one another's writes
+fail, and some clients then cannot tell whether their write took effect. Taking turns avoids such conflicts.
+
+The queue is kept on the key's first working replica. A client's turn expires after `TURN_MS`. The queue is only an
+optimization, not a lock: if that replica does not answer, the client goes ahead anyway.
 """
 
 from __future__ import annotations
@@ -26,10 +27,11 @@ PAUSE_S, MOST_PAUSE_S = 0.001, 0.02
 
 
 class Turn(NamedTuple):
-    """A client's place in the queue of clients that want to update ``key`` in the key-value store. They take turns, so
-    that their writes do not conflict.
+    """A client's place in the queue for updating one key of the store. Clients take turns, so that
+    their writes do not conflict.
 
-    ``node`` is the server that keeps the queue, and ``client`` identifies the client in it.
+    The field ``node`` is the server that keeps the queue. ``key`` is the key to update, and ``client`` is
+    the ID of the waiting client.
     """
 
     node: str
@@ -40,7 +42,7 @@ class Turn(NamedTuple):
 def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
     """Join the queue of clients that want to update ``key``, and wait for this client's turn.
 
-    Raises `Unavailable` if the turn does not come before the operation's deadline.
+    ``run`` is the store operation that needs the turn. Raise `Unavailable` if its deadline passes first.
     """
     context = run.context
     health, names = context.health, context.map.sets(key.partition)[0]

@@ -1,4 +1,8 @@
-"""Writing records and raising fences on a quorum: which nodes to ask, and how their votes are counted. No I/O."""
+"""Quorum writes in the replicated store: which servers to ask, and how to count their replies. No I/O.
+
+This module also has the prepare phase of Paxos (`FencePoll`). It asks a quorum of servers to refuse all writes to a
+key below a given version.
+"""
 
 from __future__ import annotations
 
@@ -53,11 +57,12 @@ class VoteCount:
         self.begin(sets, needed)
 
     def begin(self, sets: Sets, needed: int) -> None:
-        """Reset the tally of accepting and refusing servers for a new attempt at the request.
+        """Start a new attempt to reach a quorum, with no votes counted.
 
-        The attempt succeeds once ``needed`` servers in each of the replica sets in ``sets`` have accepted it.
+        ``sets`` has one group of servers, the key's replicas, or two groups while the key is being moved. The attempt
+        succeeds once ``needed`` servers in each group have accepted.
         """
-        # Only the counts are reset. The record of which nodes may have stored the write in an earlier attempt is kept.
+        # Do not reset `_may_have` here. A node that stored the write in an earlier attempt may still have it.
         self.sets, self.needed = sets, needed
         self.names = sets[0] if len(sets) == 1 else tuple(dict.fromkeys(name for names in sets for name in names))
         self.yes: set[str] = set()
@@ -82,8 +87,9 @@ class VoteCount:
         """Count the reply of the server ``name`` towards the quorum of a write.
 
         ``outcome`` says whether the server accepted or refused the write. ``highest`` is the newest version of the key
-        that the server reported, if any. ``has_vote`` is false if the server is new or has lost its data; an acceptance
-        by such a server is not counted.
+        that the server reported, if any.
+
+        Pass ``has_vote=False`` for a server that is new or has lost its data. Its acceptance is then not counted.
         """
         if highest is not None:
             self.highest = max(self.highest, highest)
@@ -110,14 +116,18 @@ class VoteCount:
 
 
 class WritePoll(QuorumPoll):
-    """A write of values, which succeeds when a quorum of each key's servers has accepted it."""
+    """A quorum write: it sends records to their replicas, and counts the acknowledgements.
 
-    # `votes` counts, for each record, the servers that have accepted or refused it. Records for a server that is
-    # unavailable or refuses writes are sent to another server, which delivers them later (hinted handoff).
+    It succeeds when a quorum of each key's replicas has accepted the record.
+    """
+
+    # If a replica is down or cannot store anything, another server keeps its records for later delivery
+    # (hinted handoff).
 
     def __init__(self, records: Sequence[KeyedRecord]) -> None:
         super().__init__()
         self.records = records
+        # One tally per record, of the servers that have accepted or refused it.
         self.votes: list[VoteCount] = []
 
     def begin(self, map: StoreMap) -> None:
@@ -146,9 +156,9 @@ class WritePoll(QuorumPoll):
         if away:
             self._send_if_needed(away)
         if self._first:
-            # The servers in `health.refusing` are out of memory. They still get the request, since they
-            # accept deletions. In case they refuse it, another server also keeps a copy to deliver to
-            # them later (hinted handoff).
+            # The servers in `health.refusing` have been refusing writes, for example because they are out of memory.
+            # Send them the request anyway, because a full server still accepts deletions. Also leave a copy of the
+            # write on another server, for later delivery (hinted handoff).
             for name in health.refusing.intersection(self._sent):
                 away.setdefault(name, []).extend(self._sent[name])
         requests: dict[str, list[NodeRequest]] = {}
@@ -162,10 +172,10 @@ class WritePoll(QuorumPoll):
         return requests
 
     def _send_if_needed(self, away: dict[str, list[int]]) -> None:
-        """Include servers that seem unavailable in this write, for each record that cannot reach a quorum without them.
+        """Send a record even to servers that seem to be down, if it cannot reach a quorum without them.
 
-        ``away`` maps each such server to the indexes of the records that it would otherwise not be
-        sent. It is updated in place.
+        ``away`` maps each server that seems down to the indexes of the records that are being held back from it. The
+        indexes of records that must be sent are moved from ``away`` to ``self._sent``.
         """
         for index in {index for indexes in away.values() for index in indexes}:
             votes = self.votes[index]
@@ -185,9 +195,10 @@ class WritePoll(QuorumPoll):
         for index in indexes:
             record = self.records[index]
             others = self._map.spares(record[0].partition)
-            # `others` lists the servers that could hold this write until the unavailable server returns. Normally these
-            # are the servers that are not replicas of the key. In a store used as a cache, the key's other replicas
-            # qualify too, because clients must be able to find out that a write was missed.
+            # Pick a server to hold this write until the unavailable server is back. Normally only servers that are not
+            # replicas of the key are used. A cache reads each key from one server, so its clients must know which
+            # servers are stale. They learn that from the held writes. To make sure that a holder is found, a cache may
+            # use the other replicas too.
             if not self._map.strict:
                 others = (*others, *(other for other in self.votes[index].names if other != name))
             able = (other for other in others if other not in health.refusing and not health.is_away(other))
@@ -267,10 +278,9 @@ class FencePoll(QuorumPoll):
 
     @property
     def newest(self) -> tuple[Record, bool]:
-        """A tuple of the newest record that the replicas returned for the key, and whether they all
-        returned that same record.
+        """The newest record that the replicas returned for the key, and whether they all returned that same record.
 
-        Only replicas that have promised to reject older writes are considered.
+        Only the replicas that accepted this Paxos prepare request are considered.
         """
         newest = max(self.promised.values(), key=lambda record: record.stamp)
         return newest, all(record.stamp == newest.stamp for record in self.promised.values())

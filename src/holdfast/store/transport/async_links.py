@@ -41,8 +41,9 @@ class AsyncRoundProgress(RoundProgress):
             self._event.set_result(None)
 
     async def wait(self) -> None:
-        """Wait until one of the servers replies, or until it is time to give up or to send the
-        request to an additional server.
+        """Wait for the next event in this batch of parallel requests.
+
+        That event is a server's reply, the batch's deadline, or the time to send a backup request to another server.
         """
         self._event = self._loop.create_future()
         timer = self._loop.call_later(self.wait_s(), self._wake)
@@ -57,7 +58,10 @@ class AsyncStoreLink:
     """The connections of one event loop to the servers of a store."""
 
     def __init__(self, servers: NodeServers, newer_map: Callable[[int], Awaitable[StoreMap]]) -> None:
-        """Set up the connections to a store's ``servers`` without any I/O. Each one is opened on first use."""
+        """Set up the connections to a store's ``servers`` without any I/O. Each one is opened on first use.
+
+        ``newer_map`` is a callback that reloads the store's list of servers.
+        """
         # `newer_map` fetches the latest list of the store's servers. It is called when a server reports that this
         # client's list is outdated.
         self._servers, self._newer_map = servers, newer_map
@@ -144,7 +148,13 @@ class AsyncStoreLink:
         try:
             error = await asyncio.shield(redis.connect(node, CONNECT_S))
         except asyncio.CancelledError:
-            progress.received(node, Unavailable(f"node {node}: the store was closed"))
+            progress.received(
+                node,
+                Unavailable(
+                    f"node {node}: the request was not sent, because the store was closed while this client was still "
+                    "connecting"
+                ),
+            )
             raise
         connection = redis.get(node)
         if connection is None:

@@ -1,4 +1,8 @@
-"""Reports of the keys that are written on each Redis node, for clients that cache values in their own process."""
+"""Cache invalidation for store clients that cache values in their own process.
+
+The client subscribes to each Redis server. When a server reports that a key was written, the client
+drops that key from its cache.
+"""
 
 from __future__ import annotations
 

@@ -46,8 +46,8 @@ class StoreConnections:
         """Send one round of requests to the store's servers, wait until enough have answered or the time is up, and
         return the answers by server.
         """
-        # A `FetchNewMap` step sends no requests to the servers. It returns the latest list of
-        # the store's nodes instead.
+        # A `FetchNewMap` step asks for the latest list of the store's nodes. A callback loads that list from the lock
+        # backend, so nothing is sent to the nodes themselves.
         if type(step) is FetchNewMap:
             return self._newer_map(step.epoch)
         assert type(step) is Round
@@ -148,8 +148,10 @@ class StoreConnections:
     # The following methods are called by the connection pool.
 
     def is_fresh(self) -> bool:
-        """Tell the connection pool that these connections can be reused. The result is always True, because broken
-        connections to a store's servers are reopened automatically.
+        """Return True: this set of connections is always fit for reuse.
+
+        A connection pool calls this before it hands the set out again. Any broken connection in the set
+        is reopened automatically.
         """
         if self._redis is not None:
             # Read any replies that arrived after their operation had ended, because they show that a node is alive.

@@ -1,12 +1,15 @@
-"""The health of a store's nodes, as one client sees it: which node to ask first, and how long to wait for it. No I/O.
+"""Tracks the health of a store's servers for one client, to decide which server to ask first
+and how long to wait. No I/O.
 
-A client learns three things about each node. From the answers to its requests: how long the node usually takes (a
-smoothed mean and deviation, as TCP does it), and whether it fails. After several failures in a row a circuit breaker
-opens: the node is left out for a while, each time for longer, before one request tries it again. And from regular
-probes: how unlikely the present silence of the node is.
+The client tracks three things for each server:
 
-However many nodes fail, at most a share of them is left out at a time, and never the last one. If nearly all nodes seem
-to be down, the client's own network is a likelier reason.
+- Latency: a smoothed mean and deviation of its response times, as in TCP.
+- Failures: after several in a row, a circuit breaker opens, and the server gets no requests for a while. Then one
+  request tests it. The pause grows each time.
+- Heartbeats: the server is probed regularly, and becomes suspect if it stays silent for unusually long.
+
+The circuit breakers exclude only a limited fraction of the servers at a time, and never all of them. If nearly all
+servers seem to be down, the fault is more likely in the client's own network.
 """
 
 from __future__ import annotations
@@ -96,8 +99,8 @@ class NodeVitals:
 class NodeHealth:
     """What a client knows about the speed and the failures of a store's servers."""
 
-    # `max_ejected` is the largest fraction of the nodes that may be left out of requests at the same time
-    # because they keep failing.
+    # Nodes that keep failing get no requests for a while. `max_ejected` limits how many are excluded at once,
+    # as a fraction of all nodes.
 
     def __init__(
         self,
@@ -155,8 +158,8 @@ class NodeHealth:
         vitals = self._all.get(name)
         if vitals is not None and vitals.failures:
             if vitals.openings:
-                # This client stopped sending requests to the node after repeated failures (its circuit breaker was
-                # open), so the node missed writes. Prefer other nodes for reads until it has been repaired.
+                # The node has missed writes, because this client sent it nothing while its circuit breaker was open. So
+                # prefer other nodes for reads, to give background maintenance time to bring it up to date.
                 self.set_aside(name, 3 * PROBE_S)
             vitals.failures = vitals.openings = 0
             vitals.is_on_trial, vitals.error = False, None
@@ -214,7 +217,7 @@ class NodeHealth:
             vitals.missed_at = self.now()
 
     def accepted_write(self, name: str) -> None:
-        """Record that a server accepts writes again."""
+        """Record that the server ``name`` accepts writes, and remove it from the set of servers that refuse them."""
         if name in self.refusing:
             self.refusing -= {name}
 
@@ -341,8 +344,8 @@ class NodeHealth:
 
     def _left_out(self) -> frozenset[str]:
         """Return the servers that get no requests for now, because they failed recently."""
-        # At most the fraction `max_ejected` of all servers is left out. When a server's pause is over, the
-        # next request tries it again.
+        # A failed server is left out until its `try_again_at` time, and then the next request tests it. At most the
+        # fraction `max_ejected` of all servers is left out at once.
         if not self._down:
             return frozenset()
         now, size = self.now(), len(self._all)

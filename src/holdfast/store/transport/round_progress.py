@@ -1,6 +1,7 @@
-"""The progress of one round of requests: which nodes have answered, and what is due next. No I/O.
+"""Tracks a batch of requests that is sent to several of a store's servers in parallel, called a *round*. No I/O.
 
-The connections and the simulator report what happens, and ask how long to wait.
+The code that does the I/O reports each request, reply and failure to a `RoundProgress`. It then asks that object
+whether to keep waiting, to ask more servers, or to stop. Real connections and the test simulator both use it this way.
 """
 
 from __future__ import annotations
@@ -69,7 +70,9 @@ class RoundProgress:
         # These nodes still have to be sent the write request, even if enough other nodes have already confirmed it.
         self._must_send: set[str] = set()
         self._connect_until = 0.0
-        self._late_writes: set[str] = set()  # nodes that were not connected when a write began
+        # Nodes whose write request is still waiting for a connection to open. Any that remain when this round ends
+        # are recorded as having missed a write.
+        self._late_writes: set[str] = set()
         self._transferring: set[str] = set()  # nodes to or from which a large request or reply is being transferred
 
     # The connections call the following methods to report what has happened to the requests.
@@ -140,8 +143,8 @@ class RoundProgress:
             return True
         if self._must_send and now < self._connect_until:
             return False
-        # A batch without any requests is used as a sleep, and must last until its deadline. So a batch counts as fully
-        # answered only if it has at least one answer.
+        # Require at least one answer. Callers sleep by running a batch with no requests, and such a batch must
+        # not end before its deadline.
         all_answered = not self.pending and self._hedge is None and bool(self.answers)
         return self._round.enough(self.answers) or all_answered
 
@@ -160,7 +163,11 @@ class RoundProgress:
         return max(0.0, due - now)
 
     def hedge(self) -> NodeRequests | None:
-        """Return hedged requests, which ask additional servers for the same data, or None if none are due now."""
+        """Return backup requests for servers that have not been asked yet (hedged requests).
+
+        Return None if it is too early for that, or if this batch has no backup requests left.
+        They are returned only once.
+        """
         # Another server has to be asked if those asked first are slow or have failed, or if
         # their answers are not enough.
         if self._hedge is None:
@@ -171,7 +178,11 @@ class RoundProgress:
         return hedge(self.answers)
 
     def finish(self, silent_s: Callable[[str], float]) -> None:
-        """Stop waiting for replies to this batch of requests, and record which servers timed out or missed a write."""
+        """Stop waiting for replies to this batch of requests, and update the servers' health records.
+
+        A server may be recorded as timed out, or as having missed a write that could not be sent to it.
+        ``silent_s(name)`` returns for how many seconds a server has been silent.
+        """
         # `silent_s(name)` returns how many seconds that node has been silent while it owes a
         # reply, or 0 if it owes none.
         if self.pending:
@@ -223,8 +234,11 @@ class NodeReplies:
         return self._missing == 0
 
     def answer(self, name: str, run_id: str) -> list[Any] | HoldfastError:
-        """Parse the replies that the Redis server ``name`` sent to a batch of requests, and return one result per
-        request. If any request failed, return an exception instead.
+        """Parse the replies of the Redis server ``name`` to a batch of requests, and return a list
+        with one result per request.
+
+        If any request failed, return a single exception instead of the list. ``run_id`` identifies the running Redis
+        process, and is used to detect a restart.
         """
         # `run_id` is the id of the current Redis server process. It changes when the server restarts.
         replies, start = self._replies, 0
@@ -238,9 +252,9 @@ class NodeReplies:
                 answer = error
             start += count
             if type(answer) is RecordsReply or type(answer) is ValuesReply:
-                # The reply includes the node's stored status record (`marker`), which contains a Redis run
-                # ID. If that is not the current run ID, Redis has restarted and may have lost data, so
-                # treat the reply as a refusal.
+                # `answer.marker` is the node's status record, and names the Redis process that wrote it. If another
+                # process is running now, Redis has restarted and may have lost data. So discard the result, and treat
+                # the node as one that has not joined the store.
                 if answer.marker is not None and _run_id_in(answer.marker) != run_id:
                     answer = NodeRefusal(UNKNOWN_NODE)
             elif isinstance(answer, HoldfastError):
@@ -255,8 +269,10 @@ def _run_id_in(packed_marker: bytes) -> str:
 
 
 def node_error(name: str, error: HoldfastError, answers: Sequence[Any]) -> HoldfastError:
-    """Return one exception for a whole batch of requests to the server ``name``, after one of them
-    has failed with ``error``.
+    """Return the exception for a batch of requests to the server ``name``, after one request has failed with ``error``.
+
+    ``answers`` has the outcome of each request. The exception is `Unavailable` if certainly none was executed, and
+    `OutcomeUnknown` otherwise.
     """
     # `answers` contains the outcome of each request. Return `Unavailable` if it is certain that none of them was
     # executed, and `OutcomeUnknown` otherwise.

@@ -1,4 +1,8 @@
-"""The Redis servers and files behind the nodes of a store."""
+"""Maps the nodes of a replicated store to the places that hold their data: Redis servers or local SQLite files.
+
+For a Redis node, this module keeps the address and records connection failures. For a SQLite node, it
+executes the requests directly.
+"""
 
 from __future__ import annotations
 
@@ -50,8 +54,8 @@ class NodeServers(NodeGroup[str]):
     """The connection details of the nodes of a key-value store. Each node is a Redis server or a SQLite file."""
 
     kind = "store"
-    # Load the Lua script for writes in advance. Otherwise the first write would fail with NOSCRIPT and have to be
-    # resent, and might then be executed too late.
+    # Load the Lua script for writes as soon as a connection opens. Otherwise the first write would fail with NOSCRIPT,
+    # and be delayed by having to be sent again.
     preloaded = (scripts.WRITE_RECORDS,)
 
     def __init__(self, name: str, health: NodeHealth, *, asynchronous: bool) -> None:
@@ -80,8 +84,8 @@ class NodeServers(NodeGroup[str]):
             self._servers[name] = server
         self.health.update(servers)
 
-    # The following methods are callbacks. The generic code that manages connections to several Redis servers calls them
-    # for behaviour that is specific to a store.
+    # The following methods override hooks of the base class `NodeGroup`. The code that manages the Redis connections
+    # calls them, for example when a connection opens or breaks.
 
     def script_suffix(self, identity: ServerIdentity) -> Sequence[bytes]:
         return (run_id_of(identity).encode(),)
@@ -100,7 +104,14 @@ class NodeServers(NodeGroup[str]):
         self.health.failed(node, Unavailable(f"node {node}: {error}"))
 
     def connection_lost(self, node: str, generation: int, error: HoldfastError, unanswered: Sequence[Any]) -> None:
-        """Record that a connection to a server broke. Connections that break together count as one failure."""
+        """Record in the health statistics that a connection to the server ``node`` broke.
+
+        Several connections often break together. Those with the same ``generation`` number count as only
+        one failure of the server.
+
+        ``unanswered`` lists the requests that got no reply. If one was a write, the server is
+        noted as having missed it.
+        """
         if self.generations[node] == generation:
             self.generations[node] = generation + 1
             self.health.failed(node, error)

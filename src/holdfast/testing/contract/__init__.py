@@ -28,8 +28,10 @@ from .turnstiles import *  # noqa: E402, F403
 
 @pytest.fixture(params=["blocking", "asyncio"])
 def seats(request: pytest.FixtureRequest, store: DocumentStore) -> Iterator[Callable[..., Seat]]:
-    """Provide a fixture function that takes a namespace and returns a new `Seat` (a test client) for the document store
-    under test. The clients are closed after the test.
+    """Provide a factory of test clients, as a pytest fixture.
+
+    Each call of the factory returns a new client (`Seat`) of the document store under test, in an optional namespace.
+    The clients are closed after the test.
     """
     loop = Loop() if request.param == "asyncio" else None
     made: list[Seat] = []

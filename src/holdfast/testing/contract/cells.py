@@ -1,4 +1,7 @@
-"""What every engine must do with cells."""
+"""Conformance tests that every lock backend must pass for cells.
+
+A cell is a stored value that only a lock's holder may write. Fencing tokens keep former holders from overwriting it.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,8 @@ def test_a_new_cell_is_empty_and_keeps_what_is_put(seat: Seat) -> None:
 
 def test_an_older_token_is_refused_from_the_opening_on(seat: Seat) -> None:
     old = seat.open("c", fence(5))
-    new = seat.open("c", fence(6))  # the new holder opens the cell, but does not write yet
+    # A new lock holder registers its fencing token 6 with the stored value "c", but does not write yet.
+    new = seat.open("c", fence(6))
     late = seat.put("c", fence(5), old.version, "1", b"late")
     assert (late.accepted, late.token) == (False, 6)
     assert not seat.open("c", fence(5, opening=2)).accepted

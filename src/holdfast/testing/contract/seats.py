@@ -1,4 +1,8 @@
-"""Clients for the tests of an engine or a store, with the contract in a test's words."""
+"""`Seat`, the test client that the conformance tests use to talk to a lock backend or a document store.
+
+Each `Seat` plays one client process. It has a short method for each backend request, such as ``enter`` and ``leave``
+for a lock's queue. This module also has helpers for waiting and for running asyncio connections.
+"""
 
 from __future__ import annotations
 
@@ -55,8 +59,9 @@ class Loop:
         self.thread.start()
 
     async def link(self, engine: Engine) -> Any:
-        """Create and return an asyncio link (a client's set of connections) to ``engine``,
-        from within this event loop.
+        """Return a new asyncio connection object for the lock backend ``engine``.
+
+        This method is a coroutine so that the object is created inside the event loop.
         """
         return engine.async_link()
 
@@ -145,7 +150,9 @@ class Seat:
         return self.call(self.engine.list(prefix))
 
     def pages(self, prefix: str = "") -> Iterator[Page]:
-        """Yield each page of the engine's listing of the locks and other queues that match ``prefix``."""
+        """List what the backend stores under names that start with ``prefix``, such as locks and groups. Yield
+        the list one page at a time.
+        """
         page = self.call(self.engine.page(prefix))
         yield page
         while page.next:
@@ -173,12 +180,14 @@ class Seat:
         eventually(lambda: Signal(kind, key) in self.signals, what=f"no {kind} {key} among {self.signals}")
 
     def is_admitted_and_knows_that_it_is_wanted(self, turnstile: Turnstile, id: str) -> bool:
-        """Wait until the lock request ``id`` is granted (admitted), and return whether this client was told by then
-        that other clients want the lock.
+        """Wait until the lock request ``id`` is granted, and return whether this client already knows that
+        others are waiting for the lock.
 
-        A client starts using the lock as soon as the ADMITTED notification arrives, so the WANTED notification
-        must come first. Engines listed in `LEARNS_LATE` do not guarantee that order; for them, renew the lease
-        and check the reply instead.
+        The server sends ADMITTED for the grant, and WANTED if others are waiting. WANTED must come first, because a
+        client starts using the lock as soon as ADMITTED arrives.
+
+        The backends in `LEARNS_LATE` do not guarantee that order. For them, this method renews the lease and takes
+        the answer from the reply.
         """
         self.hears(ADMITTED, id)
         if self.engine.capabilities.engine in LEARNS_LATE:

@@ -1,4 +1,8 @@
-"""Whoever is admitted or wanted is told, on every engine."""
+"""Conformance tests for the notifications that every lock backend must send.
+
+A waiting client must be told when it gets the lock (ADMITTED). A holder must be told when others are
+waiting for its lock (WANTED).
+"""
 
 from __future__ import annotations
 
@@ -99,8 +103,8 @@ def test_who_takes_over_from_the_dead_while_others_wait_is_wanted_too(seats: Cal
         last.enter(place, "c")
         if last.admitted(place) == ["a"]:
             break
-        # On a busy machine, the 1 s lease of "a" may expire before both other clients have queued. Then
-        # try again with a new lock.
+        # The lease of "a" lasts only 1 s, and on a busy machine it expired before `successor` and `last` had both
+        # queued. Repeat the setup with a new lock.
         number += 1
         place = Turnstile("lock", f"left {number}", 1)
     eventually(lambda: last.state(place, "c") is State.WAITING and last.admitted(place) == [f"b{number}"])
@@ -166,7 +170,8 @@ def test_room_that_one_ahead_takes_is_not_promised_to_the_next_as_well(seats: Ca
     holders.leave(THREE, "b")
     waiters.hears(ADMITTED, "c")
     holders.leave(MUTEX, "e")
-    waiters.hears(ADMITTED, "f")  # Notifications arrive in order, so once this one is here, all earlier ones are, too.
+    # Notifications arrive in order. If one had been sent for "d", it would arrive before the one for "f".
+    waiters.hears(ADMITTED, "f")
     assert Signal(ADMITTED, "d") not in waiters.signals
     holders.leave(THREE, "a")
     waiters.hears(ADMITTED, "d")
@@ -175,11 +180,13 @@ def test_room_that_one_ahead_takes_is_not_promised_to_the_next_as_well(seats: Ca
 @pytest.mark.queue
 @pytest.mark.parametrize("leaves", [True, False], ids=["holder leaves", "holder is evicted"])
 def test_a_waiter_that_was_evicted_is_not_told_of_a_turn(seats: Callable[..., Seat], leaves: bool) -> None:
-    """Check that a waiting client that was evicted from a lock's queue is never told that it has the lock. The lock
-    goes to the next client instead, so such a notification would result in two holders.
+    """Check that a client that was evicted from a lock's queue is never told that it has the lock. The lock goes to the
+    next client, so such a notification would create two holders.
 
-    ``seats`` creates the test's clients. If ``leaves`` is true, the current holder releases the lock; otherwise it is
-    evicted too. That holder first has to wait for the lock itself, as is usual for a busy lock.
+    ``seats`` creates the test's clients. If ``leaves`` is true, the lock's holder releases it. Otherwise
+    the holder is evicted too.
+
+    To resemble a busy lock, the test lets the holder get the lock from the queue, rather than at once.
     """
     operator, holder, evicted, successor = seats(), seats(), seats(), seats()
     for one in (holder, evicted, successor):
@@ -198,16 +205,17 @@ def test_a_waiter_that_was_evicted_is_not_told_of_a_turn(seats: Callable[..., Se
         evict(operator, "a")
     successor.hears(ADMITTED, "c")
     operator.leave(THREE, "e")
-    evicted.hears(ADMITTED, "f")  # notifications arrive in order, so all earlier ones are in too
+    # Notifications arrive in order. If one had been sent for "b", it would arrive before the one for "f".
+    evicted.hears(ADMITTED, "f")
     assert Signal(ADMITTED, "b") not in evicted.signals
     assert evicted.state(MUTEX, "b") is State.GONE
 
 
 def evict(operator: Seat, id: str) -> None:
-    """Evict the lock request ``id`` from the test lock's queue, as the command `holdfast evict` does.
+    """Evict the lock request ``id`` from the queue of the lock `MUTEX`, as the command `holdfast evict` does.
 
-    The client ``operator`` deletes the request, and then leaves a tombstone so that a delayed copy
-    cannot join the queue again.
+    The client ``operator`` deletes the request, and then leaves a tombstone. The tombstone keeps the request from
+    joining the queue again if a delayed duplicate of it reaches the server.
     """
     assert operator.leave(MUTEX, id)
     assert not operator.leave(MUTEX, id, tombstone=True)

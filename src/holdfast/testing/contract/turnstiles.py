@@ -1,4 +1,7 @@
-"""What every engine must do with turnstiles."""
+"""Conformance tests that every lock backend must pass for the queues behind locks, semaphores and groups.
+
+The code calls such a queue a *turnstile*. The tests check how clients join it, get their turn, and leave.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +21,8 @@ RW = Turnstile("rwlock", "rw", UNBOUNDED)
 GROUP = Turnstile("group", "g", UNBOUNDED, announces=True)
 
 
-# The following tests check that clients get a lock or semaphore in order of arrival, as long as the permits that they
-# ask for add up to no more than its capacity.
+# The following tests check that locks and semaphores are granted in order of arrival. They also check that a semaphore
+# never gives out more permits than it has.
 
 
 @pytest.mark.queue
@@ -121,8 +124,9 @@ def test_a_semaphore_shrinks_as_claims_leave(seat: Seat) -> None:
 def test_a_larger_size_lets_nobody_pass_a_waiting_claim_with_a_smaller_one(seat: Seat) -> None:
     for id in "abc":
         seat.enter(TWO, id)
-    # Client "d" uses the semaphore with capacity 4, so there would be room for it. But it must not overtake "c", which
-    # is still waiting at capacity 2.
+    # Each client states the semaphore's capacity in its own request: `TWO` and `FOUR` are the same
+    # semaphore. With capacity 4 there would be room for "d". But "d" must not overtake "c", which asked for
+    # capacity 2 and is still waiting.
     assert seat.enter(FOUR, "d", nowait=True).state is State.BUSY
     assert seat.enter(FOUR, "e").state is State.WAITING
     assert (seat.admitted(TWO), seat.waiting(TWO)) == (list("ab"), list("ce"))
@@ -152,8 +156,7 @@ def test_waiting_claims_are_told_when_their_size_lets_them_in(seats: Callable[..
     holder.enter(TWO, "b")
     smaller.enter(TWO, "c")
     larger.enter(FOUR, "d")
-    # A real client renews its waiting lock request if it subscribed to notifications only after it had joined the
-    # queue. Do the same for "d".
+    # Renew the waiting request "d", as a real client does when it subscribes to notifications after joining the queue.
     larger.renew(FOUR, larger.claim("d"))
     (smaller if leaves == "c" else holder).leave(TWO, leaves)
     larger.hears(ADMITTED, "d")

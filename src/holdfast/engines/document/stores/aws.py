@@ -1,4 +1,6 @@
-"""What the stores on DynamoDB and S3 have in common: clients of boto3 with short timeouts, and their errors."""
+"""Code shared by the DynamoDB and S3 backends. It creates boto3 clients with short timeouts, and converts their
+errors to holdfast exceptions.
+"""
 
 from __future__ import annotations
 
@@ -50,10 +52,10 @@ REFUSED = (
 
 
 class AwsClients:
-    """The boto3 clients for one AWS service, which are created on first use.
+    """The boto3 clients for one AWS service, created on first use.
 
-    boto3's own retries are turned off. holdfast retries requests itself, so it knows which of
-    them may have been executed.
+    boto3's own retries are turned off. Holdfast does the retrying, because it must know whether a failed
+    request may have been executed.
     """
 
     def __init__(self, service: str, session: Any, settings: Mapping[str, str], s3: Mapping[str, str] | None = None):
@@ -68,8 +70,9 @@ class AwsClients:
     def call(self, method: str, timeout_s: float, **arguments: Any) -> Any:
         """Call ``method`` of the boto3 client, and return the reply.
 
-        If the server has closed the connection, as it does with idle ones, the request is retried. If the retry of a
-        write fails too, the connection error is raised, because the first attempt may have been executed.
+        Retry if the server has closed the connection, as it does with idle ones. If a retried write fails with a
+        different error, raise the earlier `ConnectionClosedError` instead. That tells the caller that the first
+        attempt may have been executed.
         """
         client = self.get(timeout_s)
         broken: Exception | None = None
@@ -150,7 +153,7 @@ def converted(error: Exception, where: str, rights: str, writes: bool) -> Holdfa
         if code in THROTTLED or status == 429:
             return Throttled(text, 1.0 if code == "SlowDown" else 0.2)
         if code in REFUSED:
-            return Misuse(f"{text}; holdfast needs {rights}")
+            return Misuse(f"{text}; check the AWS credentials and permissions: holdfast needs {rights}")
         if code.startswith("ExpiredToken"):  # a retry may succeed once the application refreshes its credentials
             return Unavailable(text)
         if 400 <= status < 500:
@@ -161,7 +164,8 @@ def converted(error: Exception, where: str, rights: str, writes: bool) -> Holdfa
     if isinstance(error, HTTPClientError):
         return OutcomeUnknown(text) if writes else Unavailable(text)
     return Misuse(
-        f"{text}: see the settings of boto3, which are its environment variables, ~/.aws and the URL's options"
+        f"{text}: see the settings of boto3, such as region and credentials, in the AWS_* environment "
+        "variables, in ~/.aws and in the URL's options"
     )
 
 
@@ -183,8 +187,8 @@ def parse(url: str, options: Mapping[str, str]) -> tuple[str, str, dict[str, str
     scheme, _, rest = address.partition("://")
     if "@" in rest:
         raise Misuse(
-            f"a {scheme}:// URL has no password or user name, so remove them: boto3 takes the credentials "
-            "from environment variables, from ~/.aws, or from the machine's IAM role"
+            f"a {scheme}:// URL must not contain a password or user name, so remove them: boto3 takes the "
+            "credentials from environment variables, from ~/.aws, or from the machine's IAM role"
         )
     found = parse_options(query, may_be_empty=False)
     if unknown := sorted(set(found) - set(options)):

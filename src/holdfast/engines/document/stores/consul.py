@@ -1,4 +1,6 @@
-"""Consul as a store of documents: one key for each document. A blocking query wakes waiting clients."""
+"""Stores holdfast's locks in Consul, as one JSON document per key. Waiting clients are woken by
+Consul's blocking queries.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +34,7 @@ RIGHTS = 'a policy with key_prefix "{}" {{ policy = "write" }}'
 
 
 class ConsulStore(DocumentStore):
-    """A document store that keeps each document under one key in Consul's key-value store.
+    """A store that keeps holdfast's locks and values in Consul's key-value store, each as JSON under its own key.
 
     ``url`` has the form ``consul://:TOKEN@host:8500/folder``. Use ``consuls://`` for TLS.
     """
@@ -143,8 +145,8 @@ class ConsulStore(DocumentStore):
 
     def _connect(self, pool: ConnectionPool[ApiConnection], timeout_s: float, waits: bool) -> ApiConnection:
         try:
-            # A Consul blocking query (`waits`) opens an extra connection if none is free, so that it
-            # does not hold up short calls.
+            # Here `waits` means that the request is a Consul blocking query. Such a query does not wait for a free
+            # pooled connection. It opens an extra one, so that it does not hold up short calls.
             connection = pool.take(timeout_s, waits=not waits)
         except OSError as error:
             if isinstance(error, HoldfastError):
@@ -157,7 +159,10 @@ class ConsulStore(DocumentStore):
     def _error(self, status: int, data: bytes, *, is_write: bool) -> HoldfastError:
         text = f"Consul at {self._where}: {data.decode(errors='replace').strip() or status}"
         if status == 403:
-            return Misuse(f"{text}; holdfast needs a token in the URL with {RIGHTS.format(self._folder)}")
+            return Misuse(
+                f"{text}; holdfast needs a token in the URL, and this Consul ACL token must have "
+                f"{RIGHTS.format(self._folder)}"
+            )
         if status == 429:
             return Throttled(text, 0.5)
         if status < 500:
@@ -229,8 +234,8 @@ def _parse(url: str) -> tuple[_ConsulAccess, str]:
         host, port = "", 0
     if not is_host(host) or "@" in folder:
         raise Misuse(
-            "the host or port in this consul:// URL is not valid; if the URL contains a token, special "
-            "characters may be the cause: in a token write / as %2F, ? as %3F, @ as %40 and % as %25"
+            "the host or port in this consul:// URL is not valid, perhaps because of special characters in "
+            "its ACL token: in a token write / as %2F, ? as %3F, @ as %40 and % as %25"
         )
     host = f"[{host}]" if ":" in host else host
     server = f"{'https' if scheme == 'consuls' else 'http'}://{host}:{port}"

@@ -131,8 +131,9 @@ class DynamoStore(DocumentStore):
     # The following helpers send the requests to DynamoDB.
 
     def _change(self, method: str, version: Any, timeout_s: float, **arguments: Any) -> bool:
-        """Call the DynamoDB ``method`` that writes or deletes an item, on the condition that the item still has
-        ``version`` (or does not exist, if that is None). Return whether the condition held.
+        """Write or delete a DynamoDB item only if it still has the given ``version``. Return False if it does not.
+
+        ``method`` is the name of the boto3 method to call. ``version=None`` means that the item must not exist yet.
         """
         if version is None:
             condition: dict[str, Any] = {"ConditionExpression": "attribute_not_exists(slot)"}
@@ -176,7 +177,8 @@ class DynamoStore(DocumentStore):
                 client.create_table(TableName=self.table, **TABLE)
             except aws.ERRORS as error:
                 if aws.code_of(error) != "ResourceInUseException":
-                    # ResourceInUseException means that another client has just created the table.
+                    # Raise every error except "the table already exists", which means that another
+                    # client has just created it.
                     raise
             attempts = {"Delay": 1, "MaxAttempts": round(CREATION_S)}
             client.get_waiter("table_exists").wait(TableName=self.table, WaiterConfig=attempts)

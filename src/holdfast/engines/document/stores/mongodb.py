@@ -1,7 +1,10 @@
-"""MongoDB as a store of documents: one collection, in which a change stream wakes waiting clients.
+"""Stores holdfast's locks and values in one MongoDB collection. A change stream wakes waiting clients.
 
-A write counts once a majority of the replica set has it on disk, so no failover takes it back. Reads see only such
-writes. The server does not tell the time: each member has a clock of its own, and any of them may become the primary.
+A write counts only once a majority of the replica set has it on disk, so a failover cannot undo it.
+Reads see only such writes.
+
+Leases are timed by the clients, not by the server's clock. Each member of a replica set has its own clock, and any
+member may become the primary.
 """
 
 from __future__ import annotations
@@ -181,7 +184,10 @@ def _converted(error: PyMongoError, writes: bool) -> HoldfastError:
     text = _text(error)
     code = error.code if isinstance(error, OperationFailure) else None
     if code in REFUSED:
-        return Misuse(f"{text}; holdfast needs the role readWrite on its database")
+        return Misuse(
+            f"{text}; holdfast needs the role readWrite on its MongoDB database, so grant that role to the "
+            "database user"
+        )
     if not writes or isinstance(error, (ServerSelectionTimeoutError, ConfigurationError)):
         return Unavailable(text)
     return OutcomeUnknown(text)

@@ -1,7 +1,8 @@
-"""Reports the changes of documents in a MongoDB collection, by one change stream for each client.
+"""Reports changes to documents in a MongoDB collection, using one change stream per client.
 
-The server selects the changes. So the stream has to begin anew if a client wants to hear of another document. Where
-there are no change streams, because the server is no replica set, the documents are read from time to time.
+The server filters the stream by a fixed list of documents. So the stream must be restarted to watch one more document.
+
+Change streams need a replica set. On a standalone server, the documents are polled instead.
 """
 
 from __future__ import annotations

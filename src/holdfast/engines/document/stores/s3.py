@@ -1,7 +1,7 @@
-"""S3, and other stores that speak its protocol, as a store of documents: one object for each document.
+"""Stores holdfast's locks and values in S3 or an S3-compatible service, as one JSON document per object.
 
-Many of these stores know conditions for writes (If-Match), and not for deletions. So a deletion is a write, too: it
-leaves an empty object, which counts as none.
+Many such services support conditional writes (If-Match), but not conditional deletes. So a document is deleted by
+overwriting it with an empty object. Reads treat an empty object as a missing document.
 """
 
 from __future__ import annotations
@@ -99,9 +99,9 @@ class S3Store(DocumentStore):
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
         """Write a document to S3 if it still has the given ``version``. See `DocumentStore.write`.
 
-        Deleting a document leaves an empty S3 object behind. Creating the document again therefore fails with a
-        version conflict, unless this client has already read that empty object. The caller then reads it and
-        retries, as after any conflict.
+        A deleted document remains in S3 as an empty object. Creating it again means overwriting that object, which
+        requires its ETag. If this client has not read the ETag yet, the write reports a conflict. The caller then reads
+        and retries, as after any conflict.
         """
         if version is None:
             version = self._empty.pop(key, None)

@@ -28,8 +28,8 @@ class AsyncNodeConnection(Generic[K]):
         self._packer = RequestPacker(list(group.script_suffix(identity)))
         self._loop = asyncio.get_running_loop()
         self._owed = 0  # the number of requests sent on this connection that have not been answered yet
-        # This is when the current wait for the server began: the last time that a request was sent while no
-        # other reply was outstanding.
+        # The time at which the connection last went from idle to awaiting a reply. It is used to measure how long
+        # the server has been silent.
         self._sent_at = 0.0
         self._seen = (0.0, 0)
 

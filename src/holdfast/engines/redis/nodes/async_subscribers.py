@@ -1,4 +1,7 @@
-"""Messages that Redis nodes publish: one connection to each node, watched by a task of its own."""
+"""Receiving Pub/Sub messages from several Redis servers with asyncio.
+
+Each server gets its own connection, and a background task that monitors that connection.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
-"""Connections to several Redis servers that one thread writes to and reads from at the same time.
+"""Sending requests to several Redis servers in parallel from a single thread.
 
-The thread sends its requests to all nodes, and then waits for all sockets at once, with one deadline. It may go on as
-soon as it has enough replies; the others are read and dropped later. Only connecting takes threads, one for each node,
-so that a host that does not answer holds up nobody.
+The thread writes to all servers, and then waits on all sockets at once, with one deadline. It may stop waiting as soon
+as it has enough replies. The remaining replies are read and discarded later.
+
+Extra threads are used only to open connections, one per server. An unresponsive host therefore
+does not delay the others.
 """
 
 from __future__ import annotations
@@ -103,13 +105,15 @@ class NodeConnection(RedisConnection, Generic[K]):
                 raise
 
     def receive(self, round: int, wait_s: float = 0.0) -> list[tuple[K, int, Any]]:
-        """Read the replies that the Redis server has sent, waiting up to ``wait_s`` seconds for data.
+        """Read the replies that this Redis server has sent, waiting up to ``wait_s`` seconds for data.
 
-        Return a list of ``(server, index, reply)``, where ``index`` is the position of the request
-        in the batch that was sent.
+        Requests are sent in numbered batches, and ``round`` is the number of the current batch. Late replies to
+        earlier batches are dropped.
+
+        Return a list of ``(server, index, reply)``. ``server`` identifies this server, so that the caller can
+        merge the lists of several connections. ``index`` is the position of the request in its batch. Raises
+        `OSError` if the connection is lost.
         """
-        # `round` is the number of the current batch of requests. Late replies to earlier batches are dropped. Raises
-        # OSError if the connection is lost.
         replies: list[tuple[K, int, Any]] = []
         if wait_s > 0:
             self.sock.settimeout(wait_s)
@@ -123,7 +127,9 @@ class NodeConnection(RedisConnection, Generic[K]):
                     if not self.unanswered:
                         raise ConnectionResetError("the server sent a reply that belongs to no request")
                     request, index, request_round = self.unanswered.popleft()
-                    if type(reply) is ErrorReply and self._is_sent_again(request, index, request_round, round, reply):
+                    if type(reply) is ErrorReply and self._resend_if_script_unknown(
+                        request, index, request_round, round, reply
+                    ):
                         continue
                     if request_round == round:
                         replies.append((self._node, index, reply))
@@ -139,11 +145,17 @@ class NodeConnection(RedisConnection, Generic[K]):
             if wait_s > 0:
                 self.sock.settimeout(0)
 
-    def _is_sent_again(self, request: Any, index: int, request_round: int, round: int, reply: ErrorReply) -> bool:
-        """Handle an error ``reply`` to a Lua script call. If the Redis server did not have the script cached
-        (NOSCRIPT), send the request again with the script's source code.
+    def _resend_if_script_unknown(
+        self, request: Any, index: int, request_round: int, round: int, reply: ErrorReply
+    ) -> bool:
+        """Handle an error ``reply`` to a Lua script call, and return whether the call was sent again.
+
+        If the Redis server did not have the script cached (NOSCRIPT), resend ``request`` with the script's source code.
+
+        ``index`` is the request's position in its batch, and ``request_round`` is the number of that batch.
+        ``round`` is the number of the current batch. A request from an earlier batch is resent only if it must run
+        even though nobody awaits its reply.
         """
-        # Returns whether the request was repeated.
         if not is_unknown_script(reply):
             self._group.error_reply(self._node, self.generation, reply.text)
             return False
@@ -257,14 +269,15 @@ class NodeConnections(Generic[K]):
         return None
 
     def receive(self, wait_s: float, only: K | None = None) -> list[tuple[K, int, Any]]:
-        """Wait up to ``wait_s`` seconds for replies from the Redis servers.
+        """Wait up to ``wait_s`` seconds for replies from the Redis servers. If ``only`` is given,
+        wait for just that server.
 
-        Return a list of ``(server, index, reply)``, where ``index`` is the request's position in the batch
+        Return a list of ``(server, index, reply)``. ``index`` is the request's position in the batch
         that was sent to that server.
+
+        ``index`` can also be one of two special values. `LOST` means that the connection was lost. `PROGRESS` means
+        that data was transferred, but no reply is complete yet.
         """
-        # Two special values can take the place of the request's index. `LOST` means that the connection was
-        # lost. `PROGRESS` means that data was transferred, but no reply is complete yet. If `only` is given,
-        # wait only for that server.
         if self._is_writing:
             self._is_writing = self._watch_writers()
         elif only is not None:
@@ -333,8 +346,10 @@ class NodeConnections(Generic[K]):
         return unknown
 
     def is_fresh(self) -> bool:
-        """Tell the connection pool whether this set of connections can be reused after being idle. The answer is always
-        True: any individual connection that broke in the meantime is closed here.
+        """Close any connections in this set that broke while it was idle, and return True.
+
+        The connection pool calls this method to ask whether the set can be reused. It always can, once the
+        broken connections are closed.
         """
         self.receive(0.0)
         return True

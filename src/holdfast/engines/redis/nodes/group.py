@@ -1,4 +1,8 @@
-"""What connections to several independent Redis servers need to know of them, and what they report."""
+"""`NodeGroup`, the base class for a set of independent Redis servers that a client uses together.
+
+The connection code asks a `NodeGroup` how to reach each server. It also reports events to it, such as
+timeouts and lost connections.
+"""
 
 from __future__ import annotations
 
@@ -69,8 +73,10 @@ class NodeGroup(Generic[K]):
         raise NotImplementedError
 
     def must_run(self, request: Any) -> bool:
-        """Return whether ``request`` must still be executed on a Redis server even after its caller has
+        """Return whether ``request`` must still run on a Redis server after its caller has
         stopped waiting for the reply.
+
+        For example, a request that releases a lock must still run, or the lock would stay taken on that server.
         """
         raise NotImplementedError
 
@@ -81,7 +87,10 @@ class NodeGroup(Generic[K]):
         """Called when a server could not be reached."""
 
     def timed_out(self, node: K, error: HoldfastError) -> None:
-        """Called when a connection is closed because the server has not replied for a long time."""
+        """Handle a connection to the server ``node`` that was closed because the server stopped replying.
+
+        The default does nothing. A subclass can override it, for example to mark the server as down.
+        """
 
     def connection_lost(self, node: K, generation: int, error: HoldfastError, unanswered: Sequence[Any]) -> None:
         """Handle the loss of the connection to the server ``node``.
@@ -91,11 +100,11 @@ class NodeGroup(Generic[K]):
         """
 
     def error_reply(self, node: K, generation: int, text: str) -> None:
-        """Handle the error reply ``text`` from the Redis server ``node``. If it says that the server is no longer a
+        """Handle the error reply ``text`` from the Redis server ``node``. If the server is no longer a
         primary, force a reconnect.
 
-        ``generation`` is the number of reconnects that had been forced when the connection was opened. If another one
-        has been forced since, do nothing.
+        Each forced reconnect starts a new generation of connections to that server. ``generation`` is that of the
+        connection that got the error. Errors from older generations are ignored.
         """
         if error_code(text) in NO_PRIMARY and self.generations[node] == generation:
             # Connect again, because the node's host name may now lead to another server.

@@ -1,4 +1,8 @@
-"""The first exchange with a node: is this Redis server fit for a quorum or a store, and what does a restart lose?"""
+"""The handshake on a new connection to one of several independent Redis servers.
+
+It checks that the server is suitable for majority-based locks or for the replicated key-value store. It also finds out
+whether the server would lose data in a restart.
+"""
 
 from __future__ import annotations
 
@@ -16,26 +20,34 @@ SYNCED = {b"appendonly": b"yes", b"appendfsync": b"always", b"no-appendfsync-on-
 
 
 def greeting(group: NodeGroup[K]) -> tuple[bytes, int]:
-    """Return the encoded commands to send first on a new connection to a Redis server, and their number. They read the
-    server's info and persistence settings, and load Lua scripts.
+    """Return the handshake for a new Redis connection, as a pair: the encoded commands, and how many there are.
+
+    The commands read the server's info and persistence settings. They also load the Lua scripts
+    listed in ``group.preloaded``.
     """
     loads = [pack("SCRIPT", "LOAD", script.source) for script in group.preloaded]
     return b"".join((pack("INFO"), pack("CONFIG", "GET", "*append*"), *loads)), 2 + len(loads)
 
 
 def identify(replies: list[Any], where: str, kind: str) -> ServerIdentity:
-    """Check from its replies to INFO and CONFIG GET that the Redis server at the address ``where`` is usable. Return
-    its run id, whether it syncs writes to disk, and whether it was once a replica.
+    """Check that the Redis server at ``where`` is usable. Return its run id, whether it syncs writes to disk, and
+    whether it was once a replica.
+
+    ``replies`` are the server's replies to INFO and CONFIG GET. ``kind`` is the word that error messages use for the
+    whole set of servers: "quorum" or "store".
+
+    Raises `Unavailable` if the server did not reply, is a replica, or is still loading its data. Raises `Misuse` or
+    `Unsupported` if the server is unsuitable.
     """
-    # `replies` are the server's replies to the handshake commands INFO and CONFIG GET. `kind` says what the server is
-    # needed for: "quorum" or "store". Raises `Unavailable` if the server did not reply in time, is a replica or is
-    # still loading its data, and `Misuse` or `Unsupported` if it is not suitable.
     info, config = map(reply_or_error, replies[:2])
     for reply in (info, config):
         if isinstance(reply, (OutcomeUnknown, Unavailable)):
             raise Unavailable(f"the server at {where} did not answer INFO and CONFIG GET: {reply}")
     if isinstance(info, Exception):
-        raise Misuse(f"the server at {where} refuses the command INFO, which a {kind} needs: {info}; {ACL_HELP} +info")
+        raise Misuse(
+            f"the server at {where} refuses the command INFO, which holdfast needs on every server of a {kind}: "
+            f"{info}; check the server's ACL: {ACL_HELP} +info"
+        )
     fields = dict(line.split(b":", 1) for line in info.splitlines() if b":" in line)
     version = tuple(int(part) for part in fields[b"redis_version"].split(b".")[:2])
     if version < OLDEST:
@@ -48,9 +60,12 @@ def identify(replies: list[Any], where: str, kind: str) -> ServerIdentity:
             f"the server at {where} runs in {mode} mode; each node of a {kind} must be a standalone server"
         )
     if fields.get(b"role", b"master") != b"master":
-        raise Unavailable(f"the server at {where} is a replica; each node of a {kind} must be an independent primary")
+        raise Unavailable(
+            f"the server at {where} is a replica, but each Redis server in a holdfast {kind} must be an "
+            "independent primary"
+        )
     if fields.get(b"loading", b"0") != b"0":
-        raise Unavailable(f"the server at {where} has just started and still loads its data")
+        raise Unavailable(f"the server at {where} has just started and is still loading its data")
     # If the Redis user may not run CONFIG GET, the persistence settings are unknown. Assume then that the server
     # loses its data in a restart.
     settings: dict[Any, Any] = (

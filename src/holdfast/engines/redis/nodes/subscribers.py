@@ -1,4 +1,7 @@
-"""Messages that Redis nodes publish: one connection to each node, read by a thread of its own."""
+"""Receiving Pub/Sub messages from several Redis servers.
+
+Each server gets its own connection, and a background thread that reads from that connection.
+"""
 
 from __future__ import annotations
 
@@ -30,8 +33,8 @@ PING = pack("PING")
 class NodeSubscription(Generic[K]):
     """A subscription to messages that several Redis servers publish."""
 
-    # Subclasses say which channels to subscribe to, and process the messages. The methods are called from the thread or
-    # task that reads from the server.
+    # Subclasses say which channels to subscribe to, and process the messages. All methods of this class are called from
+    # the background thread or task that reads a server's connection.
 
     log = get_logger("holdfast.redis")
     ping_s = 5.0
@@ -54,8 +57,10 @@ class NodeSubscription(Generic[K]):
         raise NotImplementedError
 
     def interrupted(self, node: K, error: Exception, attempts: int) -> None:
-        """Log the error that interrupted the pub/sub subscription to the server ``node``, and report that it has
-        stopped. If ``attempts`` (to reconnect) is not 0, log only at debug level.
+        """Log that ``error`` broke the Pub/Sub connection to the server ``node``, and then call `stopped`.
+
+        ``attempts`` counts the reconnects tried so far. Only the first failure is logged at info level; the rest
+        are logged at debug level.
         """
         level = logging.DEBUG if attempts else logging.INFO
         self.log.log(level, "receiving messages from node %s was interrupted: %s", node, error)

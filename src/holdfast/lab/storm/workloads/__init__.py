@@ -1,6 +1,7 @@
-"""What the members of a storm do.
+"""The workloads of fault-injection tests: activities that each worker process repeats, such as
+incrementing a counter under a lock.
 
-Each workload runs in a thread of its own, and all of them use the member's client.
+Each workload runs in its own thread. All workloads of a process share one holdfast client.
 """
 
 from __future__ import annotations

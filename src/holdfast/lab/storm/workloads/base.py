@@ -59,14 +59,15 @@ class Workload:
     @classmethod
     def owns(cls, key: str) -> bool:
         """Return whether the lock or stored value named ``key`` belongs to this test workload."""
-        # This returns False for the unfenced copy of a value that some workloads keep in a plain file. That copy is
-        # checked separately, because a lock without fencing cannot prevent lost updates.
+        # Some workloads also keep a copy of their data in an ordinary file. Its key is left out here on purpose. The
+        # file has no fencing, so lost updates are expected there, and they are reported separately.
         return key in cls.turnstiles or bool(cls.fenced and key.startswith(cls.fenced))
 
     @classmethod
     def finals(cls, client: Client, options: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        """Read the values that this workload has stored, after the test has ended. Yield each as a dict, to be recorded
-        in the test's history as a "final" event.
+        """Read the final state of this workload's stored values. This is called once the test is over.
+
+        Yield each value as a dict, to be recorded in the test's history as a "final" event.
         """
         yield from ()
 

@@ -1,4 +1,8 @@
-"""A workload for linearizability: members open, write and read one cell, some of them after their lease has ended."""
+"""A workload that tests the linearizability of a `Cell`, a stored value that only a lock's latest holder may write.
+
+Worker processes acquire the lock, open the value for writing, write it and read it. Sometimes a process deliberately
+tries this with a lease that has already ended.
+"""
 
 from __future__ import annotations
 
@@ -84,8 +88,8 @@ class CellWorkload(Workload):
         """Act as a stale lock holder: use ``former``, a lease that has ended, to try to open the test's cell (a
         lock-protected value) for writing. Record the result in the test's history.
         """
-        # The client's normal API would reject an ended lease locally. This test needs the server's answer, so
-        # send the request directly.
+        # The aim is to test how the server treats a former lock holder. The public API would raise an error without
+        # asking the server, so bypass it and send the request directly.
         session, given = self.client.session, _opening_fields(former)
         former.openings += 1
         fence = Fence(former.turnstile.address, former.token, former.claim.id, former.openings)
@@ -93,19 +97,16 @@ class CellWorkload(Workload):
             reply = drive(session.call(session.engine.open(NAME, fence)))
             if not reply.accepted:
                 raise StaleToken(
-                    "a newer holder of the lock has opened the cell for writing, so this lease may no longer "
-                    "write to it"
+                    "this process may no longer write the stored value, because a newer holder of the lock "
+                    "has opened it for writing"
                 )
             done |= {"value": _text(reply.value), "version": reply.version}
 
     def _put(self, opened: OpenCell, call: str) -> None:
-        """Write a new, unique value to ``opened``, a lock-protected value (cell) that has been opened for writing, and
-        record the write in the test's history.
+        """Write a new, unique string through the handle ``opened``, and record the write in the test's history.
 
-        ``call`` is the history's id of the operation that opened it.
+        ``call`` is the id of the recorded "open" operation that returned this handle.
         """
-        # A process must open a cell to get permission to write it. `call` is the id under which that
-        # ``open`` operation was recorded.
         value = f"{self.member.who}-{next(self._numbers)}"
         with self.recorder.call("put", KEY, under=call, value=value) as done:
             opened.put(value.encode())

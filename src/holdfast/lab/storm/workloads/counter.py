@@ -1,4 +1,6 @@
-"""A workload that raises two counters under one lock: one in a cell, and one in a plain file."""
+"""A test workload that increments two counters under one lock. One is stored on the server and protected by fencing
+tokens. The other is in an ordinary file.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +20,8 @@ class Counter(KeptTwice):
     counters while holding a lock.
     """
 
-    # There are two counters. One is in a plain file. The other is in a cell (a stored value that rejects writes from
-    # former lock holders), and must never lose an acknowledged increment.
+    # Each increment is applied to two counters. The one on the server rejects writes from former lock holders, and must
+    # never lose an acknowledged increment. The one in an ordinary file shows what is lost without that protection.
 
     name = LOCK
     title = "read, add one, write back, under a lock"

@@ -1,4 +1,7 @@
-"""A workload in which members share partitions, and the owner of each raises a counter in its checkpoint."""
+"""A test workload in which worker processes divide partitions among themselves.
+
+Each partition has a checkpoint that holds a counter. The partition's current owner keeps incrementing that counter.
+"""
 
 from __future__ import annotations
 
@@ -31,8 +34,10 @@ class Shares(Workload):
         self.partitions = client.partitions(NAME, COUNT, ttl_s=self.member.ttl_s)
 
     def turn(self) -> None:
-        """Run this process's workload until the test ends: join the group of processes that share the partitions, then
-        repeatedly pick a partition that this process owns and increment the counter saved in it.
+        """Join the processes that share the test's partitions, and keep incrementing the counters of
+        those that this process owns.
+
+        Other workloads do one iteration per call of `turn`. This one loops until the test ends.
         """
         revoked = self._on_revoked
         with self.partitions.join(on_revoked=revoked, name=self.member.who) as share:
@@ -47,9 +52,12 @@ class Shares(Workload):
                         done["value"] = value
 
     def _on_revoked(self, number: int) -> None:
-        """Record that this process is about to release a partition."""
-        # Record the release before it happens. Otherwise a process that is paused during the release would appear to
-        # own the partition for longer than it did.
+        """Write to the test's history that this process is giving up partition ``number``.
+
+        This callback runs when the partition is revoked, just before the process releases it.
+        """
+        # Record the release before it happens. If we recorded it afterwards, the test could pause this process in
+        # between. The history would then show it as the owner when it no longer was.
         self.recorder.releasing_key(f"partition:{NAME}/{number}")
 
     @classmethod

@@ -1,4 +1,6 @@
-"""A value in a plain file, like that of an application that uses locks without fencing."""
+"""Stores a value in an ordinary file, for fault-injection tests. The file has no fencing, so it shows which updates a
+lock alone fails to protect.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""A workload with a semaphore: members take one or two of three permits."""
+"""A test workload for a semaphore that has three permits. Each worker process repeatedly acquires one or two
+permits and releases them.
+"""
 
 from __future__ import annotations
 

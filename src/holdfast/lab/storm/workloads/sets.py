@@ -1,7 +1,8 @@
-"""Jepsen's set test as a workload: each member adds unique elements, and all acknowledged ones must be there at the
-end.
+"""A test workload modelled on Jepsen's set test. Worker processes add unique elements to a set, and all acknowledged
+elements must be there at the end.
 
-One set is in a cell, as its entries. Another one is a list in a plain file that is read, extended and written back.
+There are two copies of the set. One is stored on the server, with one entry per element, and is protected by fencing
+tokens. The other is a list in an ordinary file, which is read, extended and written back.
 """
 
 from __future__ import annotations
@@ -24,8 +25,8 @@ class Sets(KeptTwice):
     acknowledged element may be lost.
     """
 
-    # This workload keeps two sets, one in a plain file and one in a cell (a value that refuses writes from former
-    # holders of the lock). The set in the cell must not lose any acknowledged element.
+    # Each element is added to two sets. The one on the server rejects writes from former lock holders, and must never
+    # lose an acknowledged element. The one in an ordinary file shows what is lost without that protection.
 
     name = LOCK
     title = "elements are added to a set under a lock, and all acknowledged ones must be there"

@@ -1,4 +1,8 @@
-"""The base class of workloads that change a fenced cell and an unfenced file under one lock."""
+"""The base class of test workloads that show what fencing tokens add to a lock.
+
+They apply each update to two copies of the data, under one lock. The copy on the server rejects writes from former lock
+holders. The copy in an ordinary file does not.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,8 @@ class KeptTwice(Workload):
     the other is a plain file.
     """
 
-    # The plain file accepts writes from former holders of the lock, so updates to it can be lost.
+    # `self.file` is the unprotected copy of the data, on the local disk. A former lock holder can still overwrite it,
+    # so updates to it can be lost.
 
     def __init__(self, member: StormMember) -> None:
         super().__init__(member)
@@ -33,7 +38,8 @@ class KeptTwice(Workload):
                 self.change(lease)
 
     def change(self, lease: Lease) -> None:
-        """Update the test's data while holding the lock (``lease``). The data is kept in two copies, and both get the
-        same update: one is protected by fencing tokens, and the other is a plain file.
+        """Apply one update to both copies of the test's data, while holding the lock through ``lease``.
+
+        One copy is protected by fencing tokens. The other copy is an ordinary file.
         """
         raise NotImplementedError

@@ -1,3 +1,3 @@
-"""Kubernetes as a store of documents, each in an object of the kind Lease."""
+"""The Kubernetes backend, which stores each lock or value as JSON in a Kubernetes Lease object."""
 
 from .store import KubernetesStore as KubernetesStore

@@ -1,4 +1,7 @@
-"""Where an API server of Kubernetes is, and how a client logs in there: in a pod, or by a client object of the user."""
+"""Finds the address and credentials for a Kubernetes API server.
+
+They come from the pod that this process runs in, or from a Kubernetes client object that the application passes in.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
 
 class ClusterAccess(ABC):
-    """The address of an API server, and the credentials for it, which may change at any time."""
+    """The address of a Kubernetes API server, and the credentials for it. The credentials may change at any time."""
 
     server: str
     """The URL of the API server."""
@@ -44,10 +47,12 @@ class ClusterAccess(ABC):
 
 
 def tls_context(ca_file: str | None = None, ca_text: str | None = None, *, verify: bool = True) -> ssl.SSLContext:
-    """Return a TLS context for a Kubernetes API server.
+    """Return a TLS context for connecting to a Kubernetes API server.
 
-    Certificates need not follow RFC 5280 strictly, because those of many clusters do not. With ``verify=False``
-    they are not checked at all.
+    ``ca_file`` is a file of trusted CA certificates, and ``ca_text`` gives such certificates as a string. If ``verify``
+    is false, the server's certificate is not checked at all.
+
+    Certificates need not follow RFC 5280 strictly, because those of many clusters do not.
     """
     # If neither `ca_file` nor `ca_text` is given, the system's default certificate authorities are trusted.
     context = ssl.create_default_context(cafile=ca_file, cadata=ca_text)

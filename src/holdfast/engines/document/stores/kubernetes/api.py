@@ -1,4 +1,4 @@
-"""Requests to the API server of Kubernetes, and what its refusals mean."""
+"""Sends requests to a Kubernetes API server, and converts its error responses to holdfast exceptions."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class ApiServer:
     def request(self, method: str, path: str, body: Any, timeout_s: float, accept: str = "") -> ApiReply:
         """Send a request to the Kubernetes API server, and return the reply if its status is 200, 201, 404 or 409.
 
-        Raises an error of holdfast for each other status, and an `OSError` if the connection breaks.
+        Any other status raises a `HoldfastError`. A broken connection raises an `OSError`.
         """
         until = monotonic() + timeout_s
         status, headers, data = self._exchange(method, path, body, accept, until)
@@ -72,8 +72,8 @@ class ApiServer:
             if self._exchange("GET", "/readyz", None, "", until)[0] in NOT_READY:
                 refusal = self.error(status, parsed(data), None, is_write=False)
                 raise Unavailable(
-                    "the Kubernetes API server refused the request; it is not ready, or does not "
-                    f"allow this user to check its readiness: {refusal}"
+                    "the Kubernetes API server refused the request; either the server is not ready, or this "
+                    f"user may not check the server's readiness: {refusal}"
                 )
             status, headers, data = self._exchange(method, path, body, accept, until)
         content = parsed(data)
@@ -112,11 +112,11 @@ class ApiServer:
         if status == 401:
             # The API server may not know a newly issued access token yet. Treat this as temporary, so that the client
             # does not give up its locks because of it.
-            return Unavailable(f"{text}: it does not accept the credentials of this client")
+            return Unavailable(f"{text}: the Kubernetes API server does not accept the credentials of this client")
         if status == 403 and " cannot " in text:
             # Only a 403 that says "cannot" is a missing permission. Others mean that a quota is exceeded or the
             # namespace is being deleted.
-            return Misuse(f"{text}; holdfast needs a Role with this rule: {RULE}")
+            return Misuse(f"{text}; holdfast needs a Role in Kubernetes RBAC with this rule: {RULE}")
         if status < 500:
             return Misuse(text)
         return OutcomeUnknown(text) if is_write else Throttled(text, pause_s)
@@ -146,7 +146,10 @@ class ApiServer:
 
 
 def _split(address: str, what: str, schemes: tuple[str, ...]) -> tuple[SplitResult, str, int]:
-    """Return the parts of a URL, its host and its port. Raises `Misuse`, which names ``what``, if it is not valid."""
+    """Parse the URL ``address``, and return the parsed URL, its host and its port.
+
+    Raises `Misuse` if the URL is invalid. ``what`` says in that error message whose address it is.
+    """
     with contextlib.suppress(ValueError):  # its message may quote a part of a password
         url = urlsplit(address)
         if url.scheme in schemes and url.hostname:
@@ -247,9 +250,10 @@ class ApiConnection:
         self._http.close()
 
     def abandon(self) -> None:
-        """Close the copy of the connection that a forked child process has.
+        """In a forked child process, close the inherited socket.
 
-        `close` would wait for ever if another thread of the parent was reading a reply at the time of the fork.
+        Use this there instead of `close`. `close` would hang if a thread of the parent was
+        reading a reply during the fork.
         """
         self.closed = True
         if self._http.sock is not None:

@@ -1,4 +1,7 @@
-"""Access to a cluster by a kubeconfig file, as kubectl has it: contexts, certificates, tokens, and login programs."""
+"""Reads a Kubernetes cluster's address and credentials from kubeconfig files, as kubectl does.
+
+It supports contexts, certificates, tokens, and external commands that supply credentials (``exec`` plugins).
+"""
 
 from __future__ import annotations
 
@@ -61,8 +64,8 @@ class KubeconfigAccess(ClusterAccess):
             known = ", ".join(sorted(config["contexts"])) or "none"
             what = f"no context {shown(name)}" if name else "no current context"
             raise Misuse(
-                f"the kubeconfig {self._files} has {what}; known: {known} (choose one of these contexts with "
-                "kubernetes://CONTEXT/NAMESPACE, and write a / in its name as %2F)"
+                f"the kubeconfig {self._files} has {what}; known contexts: {known}. Choose one with "
+                "kubernetes://CONTEXT/NAMESPACE. Write any / in a context's name as %2F"
             )
         chosen: Fields = config["contexts"][name]
         try:

@@ -1,4 +1,4 @@
-"""Documents as objects of the kind Lease."""
+"""Converts between Kubernetes Lease objects and the JSON documents in which holdfast stores its locks and values."""
 
 from __future__ import annotations
 
@@ -38,15 +38,18 @@ def document_in(lease: dict[str, Any]) -> Document:
 
 
 def label_of(key: str) -> str:
-    """Return the Kubernetes label value for the document ``key``: the part after its last dot, cut
-    to the last 63 characters.
+    """Return the Kubernetes label value under which a stored document can be found.
+
+    The label is the last dot-separated part of ``key``, cut to its last 63 characters.
     """
     return key.rpartition(".")[2][-63:]
 
 
 def _spec(text: str) -> dict[str, str]:
-    """Return the ``spec`` of a Kubernetes Lease object, which names the lock's holder. ``text``
-    is the lock's queue as JSON.
+    """Build the ``spec`` field of a Kubernetes Lease object from ``text``, the JSON list of a
+    lock's holders and waiters.
+
+    The result gives the first holder as ``holderIdentity``. It is empty if there is no holder.
     """
     try:
         holders = [claim["owner"] for claim in json.loads(text).get("claims", ()) if claim.get("admitted")]

@@ -1,6 +1,7 @@
-"""Documents in the API server of Kubernetes: each is an annotation of an object of the kind Lease.
+"""Stores holdfast's locks and values in Kubernetes, each as JSON in an annotation of a Lease object.
 
-Leases are made for locks, and whoever may write them can change nothing else. An annotation has room for 256 KiB.
+Lease objects are used because they are meant for locks, and permission to write them allows no other changes to the
+cluster. An annotation has room for 256 KiB.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""One watch of the API server for all documents that a client follows."""
+"""Watches the Kubernetes Lease objects that store a client's locks, and reports their changes.
+
+A single watch request to the API server covers all of them.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +52,7 @@ class LeaseWatch(DocumentWatch):
         self._api = api
         self._path = path
         self._report = report
-        self._mutex = threading.RLock()  # reentrant, because a signal handler may release a lock
+        self._mutex = threading.RLock()  # reentrant: a signal handler may call back into this object
         self._followed: dict[str, float | None] = {}
         """The labels of the documents to follow. If one was left, the time of that, else None."""
         self._covers: Callable[[str], bool] = lambda label: False
@@ -97,8 +100,8 @@ class LeaseWatch(DocumentWatch):
                     failures = 0
             except (HoldfastError, OSError, http.client.HTTPException) as error:
                 if self._wake.is_empty():
-                    # `_wake` is empty, so this is a real failure. (Another thread fills `_wake` when it interrupts the
-                    # watch request on purpose, in order to restart or close it.)
+                    # To restart or close the watch, another thread breaks the connection on purpose and puts an item in
+                    # the queue `_wake`. No item is there, so this error is a real failure.
                     failures += 1
                     pause_s = min(LONGEST_PAUSE_S, 0.05 * 2**failures) * (0.5 + random.random())
                     if isinstance(error, Throttled):
@@ -106,8 +109,8 @@ class LeaseWatch(DocumentWatch):
                     log.log(30 if isinstance(error, Misuse) else 10, "changes of locks are not reported: %s", error)
             except Exception:
                 log.exception(
-                    "the watch on Kubernetes Lease objects failed, so changes of locks are not reported until it "
-                    "is restarted"
+                    "the watch on Kubernetes Lease objects failed and will restart automatically; until "
+                    "then, this client may be slow to notice that a lock is free"
                 )
                 pause_s = LONGEST_PAUSE_S
             with contextlib.suppress(queue.Empty):
@@ -116,7 +119,7 @@ class LeaseWatch(DocumentWatch):
                 self._wake.get(0)
 
     def _is_idle(self) -> bool:
-        """Return whether no document is watched any more."""
+        """Return whether this watch has no Kubernetes Lease objects left to report on."""
         with self._mutex:
             self._covers = lambda label: False
             oldest = monotonic() - LINGER_S

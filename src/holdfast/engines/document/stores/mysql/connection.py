@@ -27,13 +27,13 @@ REFUSED = (
 
 
 class _PyMySqlConnection(pymysql.connections.Connection):  # type: ignore[misc]
-    """A connection of PyMySQL that loads no certificates unless it checks the server's."""
+    """A PyMySQL connection that skips loading CA certificates when the server's certificate will not be verified."""
 
     def _create_ssl_ctx(self, sslp: Any) -> Any:
         if sslp:
             return super()._create_ssl_ctx(sslp)  # pyright: ignore[reportAttributeAccessIssue, reportUnknownMemberType, reportUnknownVariableType]
-        # Without settings for TLS, newer releases of PyMySQL encrypt if the server can, and check no certificate. They
-        # would still load all those of the system, which takes most of the time of connecting.
+        # Without TLS settings, newer PyMySQL releases encrypt if they can, but do not verify the server. They still
+        # load the system's CA certificates, which is the slowest part of connecting. This context skips that.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         return context
@@ -76,7 +76,7 @@ class MySqlConnection:
             return count, cursor.fetchall()
 
     def _literal(self, value: str) -> str:
-        """Return a text as a literal of SQL."""
+        """Quote ``value`` as an SQL string literal."""
         # PyMySQL would escape each double quote of a document, which takes as long as encoding the document.
         if "'" in value or "\\" in value or not value.isascii():
             return str(self._connection.escape(value))
@@ -93,7 +93,9 @@ class MySqlConnection:
         return OutcomeUnknown(self._text(error))
 
     def _refusal(self, error: Exception) -> HoldfastError | None:
-        """Return the exception of holdfast if the server has refused a request for a known reason."""
+        """Convert a MySQL error to a holdfast exception if it is a known kind of refusal, such as a missing
+        privilege. Otherwise return None.
+        """
         number, text = number_of(error), self._text(error)
         if number in NOT_EXECUTED:
             return Unavailable(text)
@@ -104,7 +106,7 @@ class MySqlConnection:
         if number in READ_ONLY:
             return Unavailable(f"{text}; holdfast needs the primary, not a replica")
         if number == ER.NET_PACKET_TOO_LARGE:
-            return Misuse(f"{text}; write less, or raise max_allowed_packet")
+            return Misuse(f"{text}; store smaller values, or raise max_allowed_packet on the MySQL server")
         return None
 
     def _text(self, error: Exception) -> str:
@@ -120,7 +122,9 @@ class MySqlConnection:
         return True
 
     def close(self) -> None:
-        """Close the socket without telling the server, because another process may use the same connection."""
+        """Close the socket without sending MySQL's quit command. After a fork, the parent process may still be
+        using the same connection.
+        """
         self.closed = True
         self._connection._force_close()
 

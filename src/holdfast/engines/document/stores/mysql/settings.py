@@ -1,4 +1,4 @@
-"""The settings with which PyMySQL connects, from a URL or from a connection of the user."""
+"""Builds PyMySQL's connection settings, from a URL or from an existing connection that the application passes in."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""MySQL and MariaDB as a store of documents: one table with one row for each document.
+"""Stores holdfast's locks and values in one MySQL or MariaDB table, as one JSON document per row.
 
-Each call is one statement in a transaction of its own. An UPDATE names the version that the row must have, and an
-INSERT has one winner, so nothing depends on the isolation level.
+Each call is a single statement in its own transaction. An UPDATE changes a row only if the row still has the expected
+version. If several clients INSERT the same key, only one succeeds. So nothing depends on the isolation level.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Django's command ``migrate`` under a lock, for containers that start at the same time and all migrate."""
+"""Replaces Django's ``migrate`` command with one that holds a distributed lock.
+
+If several containers run ``migrate`` at start-up, only one of them migrates at a time.
+"""
 
 # pyright: reportUnknownMemberType=false
 from __future__ import annotations
@@ -42,8 +45,8 @@ class Command(_migrate.Command):  # type: ignore[misc]
             ) from lost
         except Unavailable as away:
             raise _base.CommandError(
-                f"{away}. If no other process is migrating this database, use migrate --no-lock to run the "
-                "migrations without the lock"
+                f"the server for the migration lock is unavailable: {away}. If no other process is migrating "
+                "this database, use migrate --no-lock to run the migrations without the lock"
             ) from away
 
     def _acquire(self, database: str, verbosity: int) -> Lease:
