@@ -34,7 +34,7 @@ class Sticky(Workload):
     closes = 1.0  # otherwise the client would keep its leases
 
     async def round(self, host: Host) -> bool:
-        plan, random, keeper = host.plan, host.random.random, host.session.sticky_leases
+        plan, random, sticky_leases = host.plan, host.random.random, host.session.sticky_leases
         turnstile = Turnstile("lock", host.key(), 1)
         spec = LockSpec(turnstile, ttl_s=plan.ttl_s, sticky=True, batch_s=plan.work_s * random())
         id, use = host.new_id(), StickyUse()
@@ -42,8 +42,8 @@ class Sticky(Workload):
         host.note("ask", key=turnstile.address, id=id)
         try:
             with Exposed(host):
-                if not keeper.reuse(use, spec):
-                    await keeper.acquire(use, spec, None if random() < 0.7 else plan.ttl_s * 3 * random())
+                if not sticky_leases.reuse(use, spec):
+                    await sticky_leases.acquire(use, spec, None if random() < 0.7 else plan.ttl_s * 3 * random())
         except (HoldfastError, Interrupted) as trouble:
             host.note("gave_up", key=turnstile.address, id=id, why=type(trouble).__name__)
             return False

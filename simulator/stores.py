@@ -54,7 +54,7 @@ class Store(Workload):
         return 0.0  # a store has no leases
 
     def begin(self, host: Host) -> None:
-        host.runtime.spawn(client_of(host).maintainer.run(), "keeper")
+        host.runtime.spawn(client_of(host).maintainer.run(), "maintainer")
 
     async def work(self, host: Host) -> None:
         """Use the store until this machine has no work left.

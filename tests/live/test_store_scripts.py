@@ -188,17 +188,17 @@ def all_of(node: RedisNode | StoreNode, first: ScanRecords | ReadHints | SumReco
     raise AssertionError("a walk does not end")
 
 
-def test_a_shelf_answers_as_the_scripts_do(node: RedisNode) -> None:
-    orders, shelf = Orders(Random(8)), StoreNode(MemoryKeyValues(now_ms), now_ms, node.run)
+def test_a_node_in_memory_answers_as_the_scripts_do(node: RedisNode) -> None:
+    orders, reference = Orders(Random(8)), StoreNode(MemoryKeyValues(now_ms), now_ms, node.run)
     met: set[str] = set()
     for step in range(STEPS):
         order = orders.any()
         if step % 200 == 0:
-            node.run = shelf.run_id = f"run{step}"  # a restart
+            node.run = reference.run_id = f"run{step}"  # a restart
         if step % 400 == 0:
             node.raw(b"FLUSHALL")
-            shelf = StoreNode(MemoryKeyValues(now_ms), now_ms, node.run)
-        said, expected = without_times(node.do(order)), without_times(shelf.do(order))
+            reference = StoreNode(MemoryKeyValues(now_ms), now_ms, node.run)
+        said, expected = without_times(node.do(order)), without_times(reference.do(order))
         assert said == expected, f"step {step}: {order}"
         match said:
             case NodeRefusal():
@@ -211,23 +211,23 @@ def test_a_shelf_answers_as_the_scripts_do(node: RedisNode) -> None:
                 pass
         if step % 50 == 0:
             for walk in (ScanRecords(0, 2), ScanRecords(0, 2, heads=False), SumRecords(0, 2), ReadHints("x", 0, 2)):
-                assert all_of(node, walk) == all_of(shelf, walk), f"step {step}"
+                assert all_of(node, walk) == all_of(reference, walk), f"step {step}"
     assert met == {"unknown", "foreign", "later", "kept", "newer", "fenced", "promise kept", "promise fenced"}
 
 
 def test_single_values_are_written_by_the_same_rules_as_others(node: RedisNode) -> None:
     """The script has a short cut for them, which random requests of all kinds seldom take."""
-    orders, shelf = Orders(Random(9)), StoreNode(MemoryKeyValues(now_ms), now_ms, node.run)
+    orders, reference = Orders(Random(9)), StoreNode(MemoryKeyValues(now_ms), now_ms, node.run)
     origin, pick = RequestOrigin("mine", 1), orders.random.choice
-    for one in (node, shelf):
+    for one in (node, reference):
         one.do(JoinStore(origin, markers.SERVING, "one"))
     for step in range(600):
         key = RecordKey(1, b"%d" % (step // 4))
         stamp, fence = (WriteStamp(pick((0, 0, 1)), pick((1, 2, 3)), pick((1, 2))) for _ in range(2))
         write = WriteRecords(origin, [(key, orders.record()._replace(stamp=stamp, fence=pick((NONE, NONE, fence))))])
-        assert node.do(write) == shelf.do(write), f"step {step}: {write}"
+        assert node.do(write) == reference.do(write), f"step {step}: {write}"
         (record,) = node.do(ReadRecords([key])).records
-        assert [record] == shelf.do(ReadRecords([key])).records, f"step {step}: {write}"
+        assert [record] == reference.do(ReadRecords([key])).records, f"step {step}: {write}"
         kept_until_ms = record.kept_until_ms(now_ms())
         left_ms = node.raw(b"PTTL", f"holdfast:store:{NAME}:0001:".encode() + key.key)
         assert abs(now_ms() + left_ms - kept_until_ms) < HOUR_MS / 6 if kept_until_ms else left_ms == -1

@@ -508,11 +508,11 @@ def test_one_that_is_thrown_away_while_it_waits_here_holds_up_nobody() -> None:
     """As two interrupts in a row leave it."""
 
     async def scenario(hf: Any) -> None:
-        lock, keeper = hf.lock("x", sticky=True), hf.session.sticky_leases
+        lock, sticky_leases = hf.lock("x", sticky=True), hf.session.sticky_leases
         first = lock.acquire()
         turn = sticky.StickyUse()
         handle = sync.StickyLease(hf.session, turn)
-        assert not keeper._join(turn, lock._spec)
+        assert not sticky_leases._join(turn, lock._spec)
         del handle
         gc.collect()
         hf.clock.advance(0)

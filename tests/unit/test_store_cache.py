@@ -145,8 +145,8 @@ def test_whoever_writes_reads_what_it_wrote_and_need_not_wait_to_be_told(
     cache: ValueCache, map: StoreMap, clock: Clock
 ) -> None:
     health = NodeHealth(map.nodes, now=clock.now, random=lambda: 0.5)
-    talks = RegisterProtocol(map, health, wall_ms=wall_ms, random=lambda: 0.5)
-    operations, nodes, until = CachedOperations(talks, health, cache, spread=False), Nodes(map), clock.now_s + 10
+    registers = RegisterProtocol(map, health, wall_ms=wall_ms, random=lambda: 0.5)
+    operations, nodes, until = CachedOperations(registers, health, cache, spread=False), Nodes(map), clock.now_s + 10
     nodes.run(operations.set_many(until, {"k": b"1", "other": b"2"}, None))
     assert nodes.run(operations.get_many(until, ["k", "other", "absent"])) == {"k": b"1", "other": b"2"}
     asked = nodes.asked

@@ -216,7 +216,9 @@ def test_a_client_reads_nothing_from_nodes_that_another_took_for_new_before_it_l
     with pytest.raises(Unavailable, match="seems to have lost its data"):
         client.run(client.registers.get(b"k", client.until()))
     client.health.incarnations = {}
-    assert client.run(client.registers.get(b"k", client.until())).value == b"x", "who has no keeper goes by the nodes"
+    assert client.run(client.registers.get(b"k", client.until())).value == b"x", (
+        "without a maintainer, the nodes decide"
+    )
 
 
 def test_a_store_whose_nodes_lose_their_data_right_after_its_creation_is_not_created_again(

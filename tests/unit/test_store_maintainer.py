@@ -82,7 +82,7 @@ def test_a_list_that_names_another_stores_node_leaves_the_others_alone(nodes: No
     assert (nodes.state("x"), nodes.state("y")) == ("", "")
 
 
-def test_a_store_in_a_cell_is_not_founded_by_a_keeper(nodes: Nodes) -> None:
+def test_a_store_in_a_cell_is_not_founded_by_a_maintainer(nodes: Nodes) -> None:
     map = StoreMap("store", "of-a-cell", {name: Server(url) for name, url in FIVE.items()}, partitions=32)
     maintainer = StoreMaintainer(MemoryAccess(nodes, map))
     for _ in range(20):
@@ -319,7 +319,7 @@ def test_who_meets_a_later_epoch_takes_the_newer_map(nodes: Nodes, map: StoreMap
     assert access.map == later
 
 
-def test_a_keeper_tells_health_who_is_alive(nodes: Nodes, map: StoreMap) -> None:
+def test_a_maintainer_records_which_nodes_are_alive(nodes: Nodes, map: StoreMap) -> None:
     access = MemoryAccess(nodes, map)
     maintainer = StoreMaintainer(access)
     nodes_down = nodes.down
