@@ -105,8 +105,17 @@ NAMES = """
     holdfast.testing.threads.FakeClient
 """
 
+RETURNED = """
+    holdfast.lab.doctor.Report
+    holdfast.lab.doctor.machine.Pauses
+    holdfast.store.admin.NodeStatus
+    holdfast.store.admin.Planned
+    holdfast.store.admin.Status
+"""
+"""The types that functions of these modules return. Programs import them for annotations."""
 
-@pytest.mark.parametrize("name", NAMES.split())
+
+@pytest.mark.parametrize("name", NAMES.split() + RETURNED.split())
 def test_a_documented_name_can_be_imported(name: str) -> None:
     module, _, attribute = name.rpartition(".")
     try:

@@ -12,5 +12,5 @@ from those later in this list:
 - `node`: how a node carries out requests, as Redis scripts and in Python.
 - `data`: the types for the list of nodes, for stored values and for requests, and a cache of values that were read.
 
-The modules `admin`, `map` and `operations` exist only so that old imports still work.
+The modules `admin`, `aio`, `blocking`, `map` and `operations` exist only so that old imports still work.
 """

@@ -36,7 +36,7 @@ UNREPORTED = -1.0
 """Is stored in place of a load that nobody has reported."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Assignment:
     """A mapping from the partitions of a workload to the processes that should own them.
 
@@ -55,6 +55,12 @@ class Assignment:
     history: tuple[FailoverChange, ...] = ()
     preferences: tuple[Preference, ...] = ()
     loads: tuple[float | None, ...] = ()
+
+    def __setstate__(self, state: dict[str, Any] | list[Any]) -> None:
+        # Earlier releases pickled a list of the first four fields. The other fields then keep their defaults.
+        if isinstance(state, list):
+            state = dict(zip(("places", "workers", "epoch", "history"), state, strict=False))
+        vars(self).update(state)
 
     @staticmethod
     def new(count: int) -> Assignment:

@@ -1,4 +1,6 @@
 """Keep the former import path of `holdfast.doctor` working for existing programs."""
 
-from ...doctor import DoctorReport as DoctorReport
-from ...doctor import examine as examine
+from ...doctor import DoctorReport as Report
+from ...doctor import examine
+
+__all__ = ["Report", "examine"]
