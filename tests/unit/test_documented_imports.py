@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import importlib
+import subprocess
+import sys
 
 import pytest
 
@@ -122,3 +124,11 @@ def test_a_documented_name_can_be_imported(name: str) -> None:
         importlib.import_module(name)
     except ImportError:
         assert hasattr(importlib.import_module(module), attribute)
+
+
+def test_a_moved_name_can_be_reached_without_importing_its_old_module() -> None:
+    names = [name for name in NAMES.split() if name.startswith(("holdfast.core.", "holdfast.store."))]
+    program = ["import holdfast", "holdfast.connect, holdfast.ShardedStore", *names]
+    program += ["assert not hasattr(holdfast.core, 'misspelled')"]
+    ran = subprocess.run([sys.executable, "-c", "\n".join(program)], capture_output=True, text=True, check=False)
+    assert (ran.returncode, ran.stderr) == (0, "")

@@ -14,3 +14,10 @@ from those later in this list:
 
 The modules `admin`, `aio`, `blocking`, `map` and `operations` exist only so that old imports still work.
 """
+
+from typing import TYPE_CHECKING
+
+if not TYPE_CHECKING:  # Type checkers would accept any misspelled name if they saw this.
+    from ..old_modules import imported_on_use
+
+    __getattr__ = imported_on_use(__name__, "admin", "aio", "blocking", "map", "operations")
