@@ -62,10 +62,12 @@ PHRASES = {
     r"(holdfast\.)?\baio\.connect\b": "holdfast.connect",
     "asyncio (API|iterators)": r"blocking \1",
     "on_tasks=True": "on_tasks=False",
-    "the threads of asyncio or trio": "the threads of one process",
-    " Each event loop(?: or trio run)? gets its own connections.": " All threads share its connections.",
-    " They may be coroutine functions.": "",
-    ", as ``await cell\\[key\\]``": "",
+    "asyncio `Client`": "blocking `Client`",
+    r"An\s+asyncio\s+or\s+trio\s+client": "A blocking client",
+    r"\s+So\s+does\s+each\s+event\s+loop\s+or\s+trio\s+run\.": "",
+    r"Each\s+event\s+loop\s+gets(\s+)its\s+own\s+connections\.": r"They all share\1its connections.",
+    r"\s+They\s+may\s+be\s+coroutine\s+functions\.": "",
+    r"await (?=cell\[key\])": "",
 }
 
 

@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
+import re
+
 from tools import unasync
 
 
 def test_the_blocking_files_are_what_the_asyncio_files_give() -> None:
     for file, text in unasync.blocking_files().items():
         assert file.read_text(encoding="utf-8") == text, f"{file} is out of date: run `make blocking`"
+
+
+def test_the_blocking_files_do_not_speak_of_asyncio() -> None:
+    """A phrase of the translation stops matching, without an error, when its sentence is reworded."""
+    words = re.compile(r"\b(async|asyncio|await\w*|coroutines?|event[\s#]+loops?|trio)\b", re.IGNORECASE)
+    texts = {target: (unasync.PACKAGE / target).read_text(encoding="utf-8") for target in unasync.FILES.values()}
+    found = [(target, word) for target, text in texts.items() for word in words.findall(text)]
+    assert not found, "add or correct the PHRASES in tools/unasync.py, then run `make blocking`"
 
 
 def test_awaited_protocols_are_driven_and_methods_with_a_blocking_twin_are_called() -> None:

@@ -130,7 +130,7 @@ class OpenCell(StaysInProcess):
     def __getitem__(self, key: str) -> bytes:
         """Return the bytes that are stored under ``key``. Raises KeyError if there are none.
 
-        Usage: ``data = await cell[key]``.
+        Usage: ``data = cell[key]``.
         """
         return self.entries([key])[key]
 

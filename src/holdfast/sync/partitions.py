@@ -56,8 +56,7 @@ class Partitions:
 
         ``on_assigned(partition, lease)`` is called after this member has become the owner of a partition.
         ``on_revoked(partition)`` is called before a partition goes to another member, or after its lease was lost.
-        Callbacks run in parallel, each in a thread of its own, but never two at a time for the same partition. They
-        may be coroutine functions.
+        Callbacks run in parallel, each in a thread of its own, but never two at a time for the same partition.
 
         The next owner gets a partition when ``on_revoked`` returns, or at the latest after ``revoke_timeout_s`` seconds
         (30 by default). From then on, this member's calls of `PartitionLease.save` for that partition are refused.

@@ -32,8 +32,8 @@ T = TypeVar("T")
 class ShardedStore(StoreBase):
     """A replicated key-value store, which keeps each value on several independent servers, called nodes.
 
-    Keys are text or bytes, and values are bytes. Any number of threads may use a store at a time. Each event loop gets
-    its own connections. The store connects when it is first used, so it may be created before a fork. Close it with
+    Keys are text or bytes, and values are bytes. Any number of threads may use a store at a time. They all share
+    its connections. The store connects when it is first used, so it may be created before a fork. Close it with
     `close`, or use it in a ``with`` block.
 
     For a fixed set of servers, pass a list of URLs as ``nodes``, or a dict that maps names to URLs or `Server` objects.
