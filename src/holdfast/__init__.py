@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from .store.data.map import Server
     from .sync import Both, connect
 
-_NAMES_OF = {
+_EXPORTS_BY_MODULE = {
     "sync": "Both connect",
     "placement": "Anchor BoundedLoads Choose HashRing Jump Maglev MultiProbe Node Rendezvous",
     "model": "Change",
@@ -46,7 +46,7 @@ _NAMES_OF = {
     "store.data.map": "Server",
     "errors": "AcquireTimeout HoldfastError LeaseLost Misuse OutcomeUnknown StaleToken Unavailable Unsupported",
 }
-_MODULE_OF = {name: module for module, names in _NAMES_OF.items() for name in names.split()}
+_MODULE_OF = {name: module for module, names in _EXPORTS_BY_MODULE.items() for name in names.split()}
 
 __version__ = "0.1.0.dev0"
 __all__ = [

@@ -15,7 +15,7 @@ monotonic: Callable[[], float] = functools.partial(time.monotonic)
 """The seconds on a clock that never goes back. It may stop while the machine sleeps."""
 
 wall: Callable[[], float] = functools.partial(time.time)
-"""The seconds since 1970. This clock may be set."""
+"""Returns the wall-clock time in seconds since 1970. It can jump when the system clock is adjusted."""
 
 if hasattr(time, "clock_gettime"):
     monotonic = functools.partial(time.clock_gettime, time.CLOCK_MONOTONIC)

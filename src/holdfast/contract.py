@@ -1,21 +1,28 @@
 """Defines the interface that each storage backend, such as Redis or etcd, must implement. The code calls a backend an
 engine. An engine builds requests, parses replies, and opens connections.
 
-The interface uses three more terms. A turnstile is a lock's queue. A claim is one client's request in that queue, and
-is "admitted" when it gets the lock. A cell is a stored value that only a lock's holder may write.
+The interface uses three more terms:
+
+* A turnstile is a lock's queue. A client joins it with `enter`, and quits it or releases the lock with `leave`.
+* A claim is one client's request in that queue. It is "admitted" when it gets the lock.
+* A cell is a stored value that only a lock's holder may write, after calling `open`.
 
 All engines keep these rules, and the tests in `testing.contract` check them:
 
 * Every operation can safely be sent twice. The engine recognises a repeated lock operation by the claim's id. It
-recognises a repeated write to a cell by its operation id, together with the `open` call that allowed the write.
-* A `leave` with ``tombstone`` set, or for an unknown claim, is remembered for `TOMBSTONE_S` seconds. During that time,
-an `enter` with the same claim id is answered TOMBSTONED. A repeated `leave` gets the same reply as the first.
+recognises a repeated write to a cell by its operation id, together with the `open` call that allowed the write. A
+repeated `leave` gets the same reply as the first.
+* A delayed `enter` must not take a lock for a client that has already left. So the engine remembers a `leave` for
+`TOMBSTONE_S` seconds, if the claim is unknown or ``tombstone`` is set. During that time, it refuses an `enter` for the
+same claim with the reply TOMBSTONED.
 * Every operation on a queue first removes expired claims. If that makes room, waiting claims are admitted and notified.
 * The fencing tokens of a queue always increase, in the order of admission. Tokens that come from a clock increase even
 after the engine has lost its data, provided that the clock is right.
 * Notifications are only hints. They may be lost, repeated or late. Replies contain the same information.
-* A lock's holders get one WANTED notification when another claim starts to wait, or is refused because of ``nowait``. A
-claim that is admitted while others wait gets WANTED and then ADMITTED. Replies about such a claim have ``wanted`` set.
+* The notification WANTED tells a lock's holders that someone else wants the lock. It is sent once, when another claim
+starts to wait or is refused because of ``nowait``.
+* A claim may get the lock while others still wait. Its client is then sent WANTED just before ADMITTED, and so knows
+from the start that others wait. Replies about such a claim have ``wanted`` set.
 * Without server-side scripts, WANTED notifications cost extra requests. Engines that have no scripts may therefore
 leave them out until the holder's first renewal.
 """
@@ -36,10 +43,14 @@ LISTEN_S = 5.0
 Scope = Literal["process", "machine", "fleet"]
 
 LAYOUT = 1
-"""The version of the format in which turnstiles and cells are stored. Data of another version is refused."""
+"""The version of the format in which locks and lock-protected values are stored on the server. Data of
+another version is refused.
+"""
 
 TOMBSTONE_S = 900.0
-"""How long a tombstone is kept: as long as TCP may deliver a delayed copy of a request."""
+"""How many seconds the server remembers a cancelled lock request, in order to refuse a late copy of it. TCP may deliver
+a delayed copy for this long.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,38 +59,43 @@ class Capabilities:
 
     engine: str
     scope: Scope
-    """Who can share the engine: the threads of one process, the processes of one machine, or several machines."""
+    """Who can share locks through this backend: the threads of one process, the processes of one
+    machine, or several machines.
+    """
     fair: bool
-    """Waiting claims are admitted in the order in which they came."""
+    """Whether waiting clients get a lock in the order in which they asked for it."""
     weighted: bool
-    """There are semaphores and read-write locks, not only exclusive locks."""
+    """Whether the backend supports semaphores and read-write locks, besides exclusive locks."""
     signals: bool
     cells: bool
     groups: bool
     survives_restart: bool
-    """Claims and cells are kept when the engine restarts."""
+    """Whether locks and stored values are kept when the backend's server restarts."""
     token_survives_failover: bool
-    """Tokens keep rising when a replica takes over."""
+    """Whether fencing tokens keep increasing after a failover to a replica."""
     token_source: str
     min_ttl_s: float
     max_value_bytes: int
     ttl_s: float | None = None
-    """The default length of leases, if they belong to a session of their client with the engine; otherwise None.
+    """The default lease length in seconds on a backend that ties leases to client sessions, such as
+    ZooKeeper. None on other backends.
 
-    Such a claim lasts until it is released or the session ends. The link reports at once that the session is in doubt
-    (UNSURE) or has ended (GONE). The lease cannot be handed to another process.
+    A session's lease lasts until it is released or the session ends. It cannot be handed to another process. The client
+    is notified at once when the session is in doubt (UNSURE) or has ended (GONE).
     """
     tied: bool = False
-    """A claim also ends when its client loses the connection for notifications. The link reports that (UNSURE)."""
+    """Whether a client also loses its locks when its connection for notifications breaks. The client is then told at
+    once that its leases are in doubt, by the notification UNSURE.
+    """
     renewed_by_any: bool = True
-    """Any client of the engine can renew a claim. If False, only the link that created the claim can."""
+    """Whether any client of the backend can renew a lease. If False, only the client that requested the lock can."""
 
 
 @dataclass(slots=True)
 class Request(Generic[T]):
-    """One request to an engine.
+    """One request to a lock backend, such as Redis.
 
-    ``body`` has the engine's own format, and ``parse`` converts the engine's reply into the result.
+    ``body`` is the request in that backend's own format. ``parse`` converts the backend's reply into the result.
     """
 
     op: str
@@ -88,7 +104,7 @@ class Request(Generic[T]):
 
 
 Deliver = Callable[[Signal], None]
-"""A function that is called with each notification of the engine. Never blocks; any thread may call it."""
+"""A callback that receives each notification from the lock backend. It must not block, and any thread may call it."""
 
 
 class BlockingLink(Protocol):
@@ -199,8 +215,8 @@ class Engine(Protocol):
 
     def blocking_link(self) -> BlockingLink:
         """Create the object that manages a blocking client's connections to the engine. It connects on first use."""
-        # Neither this method nor the first use of a connection may import a module, because a signal handler may
-        # have interrupted the same import.
+        # Do not import modules in this method, or on the first use of a connection. Both can run inside a signal
+        # handler, and the signal may have interrupted an import of the same module.
         ...
 
     def async_link(self) -> AsyncLink:
@@ -214,7 +230,7 @@ class Engine(Protocol):
         ...
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
-        """Build a request to acquire the lock ``turnstile``, or to join its queue. ``claim``
+        """Build a request to acquire a lock, or to join its queue. ``turnstile`` identifies the lock, and ``claim``
         identifies the client's attempt.
 
         The request has one of these results:
@@ -222,13 +238,13 @@ class Engine(Protocol):
         - ADMITTED: the client now holds the lock.
         - WAITING: the client waits in the queue.
         - BUSY: the client would have to wait, but ``nowait`` is set. It has not joined the queue.
-        - TOMBSTONED: this request arrived late, after a `leave` for the same attempt.
+        - TOMBSTONED: this request arrived late, after the client had cancelled the attempt with `leave`.
 
         If the attempt is already in the queue, the result is its current status. On WAITING and BUSY, the lock's
         holders are told that another client wants the lock.
 
-        Raises `Misuse` if the lock is already in use with a different capacity. Semaphores are exempt, because their
-        capacity may change (see `core.turnstile`).
+        Raises `Misuse` if clients disagree on the lock's capacity, meaning how many may hold it at once. Only for
+        semaphores may they disagree (see `core.turnstile`).
         """
         ...
 
@@ -244,13 +260,15 @@ class Engine(Protocol):
         ...
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Request[dict[str, ClaimStatus]]]:
-        """Build the requests that reset the TTL of entries in lock queues. Each of the ``items`` is a queue and an
-        entry in it. Both holders and waiters must be renewed.
+        """Build the requests that reset the TTL of entries in lock queues. Both holders and waiters have such
+        an entry, and must renew it.
 
-        The items are split into batches of limited size, with one request each. A request's result maps each entry's id
-        to its status: ADMITTED (holds the lock), WAITING, or GONE (no longer exists).
+        ``items`` is a list of ``(queue, entry)`` pairs. It is split into batches of limited size, with one
+        request each. A request's result maps each entry's id to its status: ADMITTED (holds the lock), WAITING,
+        or GONE (no longer exists).
 
-        A renewal also updates where the entry's notifications are sent, to the address in `Claim.inbox`.
+        Each entry also names the channel on which its client wants notifications, ``entry.inbox``. A renewal updates
+        that channel on the server.
         """
         ...
 
@@ -288,14 +306,16 @@ class Engine(Protocol):
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Request[CellReply]:
-        """Build a request that writes to a cell (a value that only a lease's holder may write). The write is refused if
-        another client has taken over the cell.
+        """Build a request that writes atomically to ``cell``, a lock-protected record with one main
+        value and a dict of entries.
 
-        ``fence`` holds the fencing token with which this client opened the cell. ``version`` is the cell's version in
-        the engine's last reply. The new ``value`` and the ``changes`` to the cell's key-value entries are written
-        atomically. ``value=None`` leaves the value as it is.
+        ``value`` replaces the main value, unless it is None. ``changes`` set or delete entries.
 
-        If the reply is lost, the request can be sent again with the same ``op_id``: the engine executes it only once.
+        ``fence`` holds the fencing token with which this client got write access by calling `open`. The
+        write is refused if another client has got write access since. ``version`` is the record's version
+        in the backend's last reply.
+
+        If the reply is lost, the request can be sent again with the same ``op_id``: the backend executes it only once.
         """
         # In every engine, the cost of this request must depend only on the size of the data written, not on
         # the total size of the cell.
@@ -311,9 +331,9 @@ class Engine(Protocol):
         ...
 
     def drop(self, cell: str) -> Request[bool]:
-        """Build a request that deletes a cell (a stored value). The result says whether the cell existed.
+        """Build a request that deletes the stored value ``cell``. The result says whether it existed.
 
-        Unlike a write, the deletion is not guarded by a lease, so use it only for a cell that
-        nobody writes to any more.
+        Unlike a write, a deletion succeeds even if the caller does not hold the value's lock. So delete only values
+        that nobody writes to any more.
         """
         ...

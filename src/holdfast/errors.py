@@ -60,12 +60,13 @@ def other_layout(what: str, found: object, known: int) -> Misuse:
     """
     if (number := str(found)).isdecimal() and int(number) < known:
         return Misuse(
-            f"{what} has layout {found}, a storage format of an older release of holdfast, but this release "
-            f"reads only layout {known}: use the previous release of holdfast, which reads both formats"
+            f"{what} has layout {found}, an older storage format, but this release of holdfast reads only "
+            f"layout {known}: to access the data, use the previous release of holdfast, which reads both "
+            "formats"
         )
     return Misuse(
-        f"{what} has layout {found}, a storage format of a newer release of holdfast, but this release reads "
-        f"layout {known} at most: upgrade holdfast"
+        f"{what} was written by a newer release of holdfast: upgrade holdfast (the data's storage format is "
+        f"layout {found}, but this release reads layout {known} at most)"
     )
 
 

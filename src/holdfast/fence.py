@@ -52,7 +52,7 @@ def token_of(token: int | HasToken) -> int:
     number = token if isinstance(token, int) else getattr(token, "token", None)
     if not is_whole(number) or not 0 < number <= MAX_TOKEN:
         raise Misuse(
-            f"token must be a lease, or the token of one (a whole number from 1 to 2**53 - 1), not {shown(token)}"
+            f"token must be a lease or a fencing token (a whole number from 1 to 2**53 - 1), not {shown(token)}"
         )
     return number
 
@@ -63,12 +63,14 @@ def token_of(token: int | HasToken) -> int:
 def sql(
     table: str, key: Mapping[str, Any], token: int | HasToken, *, column: str = "fence", mark: str = "%s"
 ) -> tuple[str, list[Any]]:
-    """Return an UPDATE statement and its parameters, for checking a fencing token against a table row.
+    """Build an UPDATE statement that stores a fencing token in a table row, unless the row already has a higher token.
+    Return the statement and its parameters.
 
-    Use this with database drivers that the function `row` does not support. The statement stores the token in the
-    ``column`` of the row that ``key`` identifies. It changes no row if a newer holder of the lock has written there.
+    Use this with database drivers that the function `row` does not support. The statement changes no row if a newer
+    holder of the lock has written there.
 
-    ``mark`` is the driver's placeholder for a parameter, such as ``%s`` or ``?``.
+    ``key`` identifies the row, as in ``{"id": 42}``. The keyword argument ``column`` names the table's column for
+    tokens. The keyword argument ``mark`` is the driver's parameter placeholder, such as ``%s`` or ``?``.
     """
     for name in (table, column, *key):
         if not _NAME.fullmatch(name):
@@ -94,8 +96,8 @@ def row(
     column: str = "fence",
     mark: str = "%s",
 ) -> None:
-    """Make sure that no newer holder of the lock has written a row of an SQL table, and store the
-    fencing token in that row.
+    """Store a fencing token in a row of an SQL table. Raise `StaleToken` instead if a newer holder of
+    the lock has written the row.
 
     Call this first in a transaction. The row stays locked until the transaction ends, and lower
     tokens are refused from now on.
@@ -107,7 +109,7 @@ def row(
     ``fence bigint NOT NULL DEFAULT 0``. The keyword argument ``mark`` is the driver's parameter
     placeholder (``?`` for sqlite3).
 
-    Raises `StaleToken` if a newer holder has written the row, and `Misuse` if there is no such row.
+    Raises `Misuse` if there is no such row.
     """
     cursor.execute(*sql(table, key, token, column=column, mark=mark))
     if cursor.rowcount:
@@ -182,8 +184,9 @@ def _fence_keys(key: str) -> tuple[str, str]:
     The first is the usual name. The second is for a Redis cluster, where the name must be in the same hash slot as
     ``key``; it is empty if the first name already is.
     """
-    # `name` is the Redis key that stores the fencing token for `key`. The braces are a Redis Cluster hash tag, which
-    # puts both keys into the same hash slot. Do not change this format, because existing tokens are stored under it.
+    # The fencing token for the key "stock" is stored under "{stock}:fence". The braces are a Redis Cluster hash
+    # tag, which puts the token into the same hash slot as "stock". Do not change this format, because existing
+    # tokens are stored under it.
     name = f"{key}:fence" if re.search(r"\{[^}]", key) else f"{{{key}}}:fence"
     slot = _slot(key)
     if _slot(name) == slot:

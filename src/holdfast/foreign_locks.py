@@ -65,16 +65,16 @@ class PlainLock:
     def raise_lost(self, cause: BaseException | None = None) -> NoReturn:
         """Raise `LeaseLost` to report that the wrapped third-party lock was lost before it was released."""
         raise LeaseLost(
-            "the old lock, which is the first argument of Both() and comes from "
-            f"{type(self.lock).__module__}, was lost before its release"
+            f"the old lock (from {type(self.lock).__module__}) was lost before its release; it is the lock "
+            "that was passed as the first argument of holdfast's Both()"
         ) from cause
 
 
 class HoldfastLock(PlainLock):
-    """An adapter for a holdfast lock that is passed to `Both` as the ``old`` lock.
+    """An adapter for a holdfast lock that is passed to the class `Both` as the ``old`` lock.
 
-    `Both` holds an old and a new lock together while a program migrates from one to the other. Both may be holdfast
-    locks, for example on two different servers.
+    `Both` holds an old and a new lock together while a program migrates from one to the other. The old lock can be a
+    holdfast lock too, for example when moving to another server.
 
     A holdfast lock cleans up by itself after an interrupted ``acquire``, so this adapter need not do that.
     """
@@ -165,9 +165,9 @@ class PythonRedisLock(PlainLock):
         except (self.errors.AlreadyAcquired, self.errors.AlreadyStarted) as error:
             self.taken = isinstance(error, self.errors.AlreadyStarted)
             raise Misuse(
-                "a lock object of python-redis-lock can be used by one thread only, and not again after its "
-                "lock was lost: give Both() a function that makes a new lock object each time, as in "
-                "Both(lambda: redis_lock.Lock(…), …)"
+                "a lock object of python-redis-lock cannot be shared between threads, or reused after its "
+                "lock was lost: pass holdfast's Both() a function that makes a new lock object each time, as "
+                "in Both(lambda: redis_lock.Lock(…), …)"
             ) from error
 
     async def renew(self) -> bool:
@@ -193,8 +193,8 @@ class PythonRedisLock(PlainLock):
 class KazooLock(PlainLock):
     """An adapter for the locks of kazoo, and for those of tooz on ZooKeeper.
 
-    Each ``acquire`` uses a new lock object. A lock object that several threads share can leave a node in the queue when
-    a wait times out, and that node would block all later waiters.
+    Each ``acquire`` creates a new lock object, because sharing one between threads is unsafe. When a wait on a shared
+    object times out, it can leave its znode behind, which blocks all later waiters.
     """
 
     marked = True
@@ -274,7 +274,10 @@ ADAPTERS: dict[str, Callable[[Any], ForeignLease]] = {
     "tooz.drivers.zookeeper": lambda lock: KazooLock(lock._lock),
     "tooz.locking": ToozLock,
 }
-"""The adapter for each module in which a lock's class, or one of its base classes, can be defined."""
+"""The adapters that give other libraries' locks a common interface, by module name.
+
+To find a lock's adapter, look up the module that defines its class, and then those of its base classes.
+"""
 
 
 def adapter_for(lock: Any, on_tasks: bool) -> ForeignLease:
@@ -287,14 +290,14 @@ def adapter_for(lock: Any, on_tasks: bool) -> ForeignLease:
         lock = lock()
     if not (hasattr(lock, "acquire") and hasattr(lock, "release")):
         raise Misuse(
-            "the old lock, the first argument of Both(), must have acquire() and release(), or be a function "
-            f"that returns a lock, not {lock!r}"
+            f"{lock!r} cannot be the old lock of Both(): the first argument must have acquire() and "
+            "release(), or be a function that returns such a lock"
         )
     if inspect.iscoroutinefunction(lock.acquire) is not on_tasks:
         raise Misuse(
-            f"{lock!r} blocks its thread: use it with holdfast.Both"
+            f"{lock!r} is a blocking lock, but was passed to holdfast.aio.Both: use it with holdfast.Both"
             if on_tasks
-            else f"{lock!r} is of asyncio: use it with holdfast.aio.Both"
+            else f"{lock!r} is an asyncio lock, but was passed to holdfast.Both: use it with holdfast.aio.Both"
         )
     for base in type(lock).__mro__:
         if base.__module__ in ADAPTERS:

@@ -18,7 +18,9 @@ UNBOUNDED = 1 << 30
 """The capacity of groups, which admit every claim, and of read-write locks."""
 
 RESIZABLE = "semaphore"
-"""The kind of turnstile whose capacity may change while it has claims (see `core.turnstile`)."""
+"""The only kind of lock whose number of permits may change while clients hold it or wait for
+it (see `core.turnstile`).
+"""
 
 NEVER_S = float("inf")
 
@@ -46,11 +48,14 @@ def check_name(name: object, what: str = "name") -> str:
 
 @dataclass(frozen=True, slots=True)
 class Turnstile:
-    """A named queue on the engine. Every lock, semaphore, election and group is implemented as one.
+    """A named queue of clients, kept on a backend such as Redis. Every lock, semaphore, election and group is
+    implemented as such a queue.
 
-    Clients are admitted in order of arrival, as long as the sum of their weights (the permits that each asks for) is at
-    most ``capacity``, which is 1 for a lock. ``kind`` is "lock", "semaphore", "group" and so on. With ``announces``,
-    the engine can notify other clients whenever a client joins or leaves the queue.
+    Each client asks for a number of permits, called its weight. Clients are admitted in order of arrival, as long as
+    their weights add up to at most ``capacity``. For a lock, that is 1.
+
+    ``kind`` is "lock", "semaphore", "group" and so on. If ``announces`` is true, the backend can notify other clients
+    whenever a client joins or leaves the queue.
     """
 
     kind: str
@@ -166,9 +171,10 @@ class Listed(NamedTuple):
 
 
 class Page(NamedTuple):
-    """One page of a list of locks, groups and other queues. A page may be empty although more pages follow.
+    """One page of a listing of the locks, elections and groups on a backend. A page may be empty
+    even though more pages follow.
 
-    ``next`` is the ``start`` argument of the request for the next page. It is empty on the last page.
+    To request the next page, pass ``next`` as the request's ``start``. On the last page, ``next`` is empty.
     """
 
     found: tuple[Listed, ...]
@@ -188,7 +194,7 @@ class Fence(NamedTuple):
     holder's lease, and then by ``opening``, which counts how often the client has opened the cell with that lease.
     """
 
-    turnstile: str  # the address that identifies the lock held by the writer
+    turnstile: str  # the lock that the client holds, such as "lock:invoice"
     token: int
     claim: str  # the id of the holder's entry in the lock's queue (`Claim.id`)
     opening: int
@@ -213,10 +219,9 @@ class CellReply(NamedTuple):
 
     * ``accepted`` is False if another client has opened or written the cell in the meantime.
     * ``applied`` says, for each requested `Change` to an entry, whether it was made.
-    * ``foreign`` is True if a different lock protects the cell. The field ``turnstile`` is
-    then the address of that lock.
-    * ``unsure`` is True if a write was refused, but some servers may have stored it anyway.
-    Later reads may then return it.
+    * ``foreign`` is True if the client holds the wrong lock for this cell.
+    * ``turnstile`` then names the right lock, such as "lock:invoice".
+    * ``unsure`` is True if a refused write may still have reached some servers, so later reads may return it.
     """
 
     accepted: bool
@@ -231,10 +236,11 @@ class CellReply(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class CellSnapshot:
-    """The content of a cell (a value that only a lock's holder may write) at one moment, read without holding the lock.
+    """The content of a cell at one moment, read without a lock. A cell is a stored value that only
+    a lock's holder may write.
 
-    ``version`` rises with each write. ``token`` is the fencing token of the last lock holder that got write access.
-    Both are 0 if no holder has ever had write access.
+    ``version`` rises with each write. A holder must open the cell before writing, and ``token`` is the fencing token of
+    the last holder that did so. Both are 0 if the cell has never been opened.
     """
 
     value: bytes | None = None

@@ -61,9 +61,8 @@ def reduce(kind: str, make: Callable[[], Any], is_closed: bool) -> tuple[Callabl
         raise
     except Exception as error:
         raise Misuse(
-            f"this {kind} cannot be passed to another process ({error}): to make it picklable, create it from "
-            "a URL rather than a connection object, and pass only module-level functions as hooks (event "
-            "callbacks)"
+            f"this {kind} cannot be passed to another process ({error}): create it from a URL rather than a "
+            "connection object, and use only module-level functions as hooks"
         ) from error
 
 

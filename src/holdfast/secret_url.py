@@ -21,7 +21,9 @@ _PLAIN_TEXT = re.compile(r"[^:@=]*(:\d+)?")
 _URL = re.compile(
     r"(\w[\w+.-]*://|\b(redis|valkey|postgres|etcd|zookeeper|mysql|mariadb)[\w+]*[:/])([^\s'\"]*[^\s'\".,:;)])?"
 )
-"""A URL in a message, also one without a part of its ``://``. The punctuation after it does not belong to it."""
+"""Matches a URL inside a message, excluding any punctuation that follows. It also matches mistyped
+URLs such as ``redis:/host``.
+"""
 
 
 class SecretUrl(str):
@@ -57,9 +59,10 @@ class SecretUrl(str):
 
 
 class _UrlPart(str):
-    """A substring of a secret URL, whose ``repr()`` hides its content.
+    """A slice of a URL that contains a password. Its ``repr()`` shows only ``***``.
 
-    Some tools shorten a long string before they display it, which could otherwise reveal a password.
+    Some debugging tools shorten a long string by slicing it. If the slice were a plain `str`, they
+    would display the password.
     """
 
     __slots__ = ()

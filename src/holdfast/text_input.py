@@ -85,23 +85,23 @@ def checked_blocks(
 
 
 def _doubts(lines: list[bytes], any_bytes: bool) -> Iterator[tuple[bytes, str]]:
-    """Yield ``(line, reason)`` for input lines that look like mistakes, for example because they end with a space. At
-    most one line is yielded for each reason.
+    """Look for likely mistakes in ``lines``, a list that the user supplied, such as one key per line. Yield
+    ``(line, reason)`` for one example of each kind of mistake, such as a trailing space.
 
     Unless ``any_bytes`` is true, invalid UTF-8 also counts as a mistake.
     """
     text = b"\n".join(lines) + b"\n"
     for blank, name in ((b" ", "a space"), (b"\t", "a tab")):
         if blank + b"\n" in text:
-            yield next(one for one in lines if one.endswith(blank)), f"ends with {name}, which counts as a part of it"
+            yield next(one for one in lines if one.endswith(blank)), f"ends with {name}, which is kept and not trimmed"
     if len(lines[0]) > 1 and lines[0][:1] == lines[0][-1:] == b'"':
-        yield lines[0], "is in quotes, which count as a part of it; jq -r writes none"
+        yield lines[0], "is in quotes, which are kept and not removed; if it comes from jq, use jq -r"
     if not any_bytes:
         try:
             text.decode()
         except UnicodeDecodeError as wrong:
             line = lines[text.count(b"\n", 0, wrong.start)]
-            yield line, "is not UTF-8, so its bytes count as they are; if the list is from Windows, save it as UTF-8"
+            yield line, "is not UTF-8, so its raw bytes are used; if the input file is from Windows, save it as UTF-8"
 
 
 def _split(text: bytes, before: int) -> list[bytes]:
@@ -159,9 +159,9 @@ def _has_appended_utf8(text: str, *, is_end: bool) -> bool:
     """Return whether ``text`` seems to come from a UTF-16 file with UTF-8 lines appended. ``>>`` creates such
     files in some Windows shells.
 
-    ``text`` was decoded as UTF-16. That pairs a UTF-8 newline (byte 0x0A) with the byte before it, which
-    gives a character from U+0A00 to U+0A7F. This function looks for such characters. Pass ``is_end=True`` for
-    the last part of the input.
+    ``text`` was decoded as UTF-16, which turns a UTF-8 line ending into a character from U+0A00 to U+0A7F. The
+    character for CRLF counts anywhere. The others count only at the very end of the file, and ``is_end`` says whether
+    ``text`` reaches that far.
     """
     return "\u0a0d" in text or (is_end and "\u0a00" <= text[-1:] <= "\u0a7f")
 
@@ -183,8 +183,8 @@ def _detect(head: bytes) -> tuple[bytes, str]:
     If the text has no byte-order mark, ``b""`` is returned in its place.
     """
     for mark, encoding in _MARKS:
-        # The input may list file names, which can contain any bytes, even those of a UTF-16 byte-order mark. But they
-        # never contain a NUL byte, while every UTF-16 newline does. So require one for UTF-16.
+        # Accept a UTF-16 byte-order mark only if the input also has a NUL byte, as every UTF-16 newline does. Without
+        # that check, a file name that happens to start with the same bytes would be mistaken for UTF-16.
         if head.startswith(mark) and (encoding == "utf-8" or b"\0" in head):
             return mark, encoding
     # Some Windows programs write UTF-16 without a byte-order mark. Detect that from the first newline, which has a

@@ -448,7 +448,7 @@ def judged(model: Model, events: list[Event]) -> tuple[bool, bool]:
 def pruned(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Small histories would never have so many configurations."""
     if request.param == "always":
-        monkeypatch.setattr(order_search, "PRUNED_FROM", 0)
+        monkeypatch.setattr(order_search, "PRUNE_ABOVE", 0)
 
 
 @given(st.integers(0, 1 << 32))

@@ -11,8 +11,8 @@ from holdfast.store.data.requests import RequestOrigin, Round, WriteRecords
 from holdfast.store.transport.node_health import (
     FAILURES,
     LEAST_TRY_S,
+    MAX_RETRY_BUDGET,
     MOST_REST_S,
-    MOST_SAVED,
     MOST_TRY_S,
     RETRIES,
     NodeHealth,
@@ -108,7 +108,7 @@ def test_retries_are_a_share_of_requests_so_that_they_never_double_the_load(heal
     saved = 0
     while health.may_retry():
         saved += 1
-    assert saved == MOST_SAVED
+    assert saved == MAX_RETRY_BUDGET
     for _ in range(100):
         health.count_request()
     assert sum(health.may_retry() for _ in range(100)) == pytest.approx(100 * RETRIES, abs=1)

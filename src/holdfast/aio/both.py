@@ -31,7 +31,7 @@ class Both:
     def __init__(self, old: Any, new: Lock) -> None:
         if not isinstance(new, Lock):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise Misuse(
-                "the second argument of Both(), the new lock, must be a holdfast lock such as "
+                "the second argument of Both() must be a holdfast lock, such as "
                 f"holdfast.aio.connect(url).lock(name), not {new!r}"
             )
         both.check_pair(old, new)
@@ -57,14 +57,14 @@ class Both:
         new = self._new
         session, spec = self._live()
         waits_s = spec.timeout_s if timeout_s is None else timeout_s
-        # The caller may already hold the holdfast lock. If waiting for it again would deadlock, this call raises an
-        # error before either lock is acquired.
+        # This object pairs another library's lock with a holdfast lock, and the caller may already hold the holdfast
+        # lock. If waiting for it again would deadlock, raise an error now, before acquiring anything.
         leases.strategy_for(session, spec, waits_s, in_block=block is not None)
         lease = await self._acquire_pair(new.acquire, waits_s, block)
         if lease is None:
             raise AcquireTimeout(
-                f"{spec.turnstile.address} was not acquired, because the old lock was not free in time; the "
-                "old lock is the first argument of Both(), and is acquired first"
+                f"{spec.turnstile.address} was not acquired: Both(old, new) acquires the old lock first, and "
+                "the old lock was not free in time"
             )
         return lease
 
@@ -78,11 +78,13 @@ class Both:
     async def _acquire_pair(
         self, new: Callable[[float | None], Awaitable[Lease | None]], timeout_s: float | None, block: Both | None = None
     ) -> Lease | None:
-        """Acquire another library's lock, and then a holdfast lock. Return the lease of the holdfast lock, or None if
-        one of the locks was not free in time.
+        """Acquire another library's lock, and then a holdfast lock. Return the holdfast lease, or None if either
+        lock was not free in time.
 
-        ``new`` is a function that acquires the holdfast lock, given the seconds that remain of the timeout. ``block``
-        is the object whose ``async with`` statement is being entered, or None for a direct call.
+        ``new`` is a function that acquires the holdfast lock. It is called with the seconds that remain of the timeout.
+
+        In ``async with pair:``, ``block`` is ``pair``. It tells the end of that statement which lease to release.
+        Outside such a statement, it is None.
         """
         session, spec = self._live()
         old = foreign_locks.adapter_for(self._old, on_tasks=True)

@@ -54,10 +54,11 @@ class Cell:
         return await cells.read(session, self._name, keys, with_value, deadline(session.runtime, timeout_s))
 
     async def drop(self) -> bool:
-        """Delete this cell, with its value and all its entries. Return whether it existed.
+        """Delete this lock-protected value (cell) from the server, with all its key-value entries.
+        Return whether it existed.
 
-        This needs no lease. Use it only when nobody writes to the cell any more: a new cell of the same name would
-        accept writes under outdated leases that the deleted cell refused.
+        This needs no lease, so use it only when nobody writes to the cell any more. The server also forgets the cell's
+        fencing token. If the cell is created again, a former holder of the lock could write to it.
         """
         session = self._client.session
         return await session.call(session.engine.drop(self._name))
@@ -83,8 +84,8 @@ class OpenCell(StaysInProcess):
 
     @property
     def version(self) -> int:
-        """The version number of this cell (a value that only a lock's holder may write). It increases each time the
-        cell is written, or opened for writing.
+        """The version number of this lock-protected value. It increases with every write, and each time a holder of the
+        lock calls `Cell.open` to get write access.
         """
         return self._opening.version
 
@@ -96,13 +97,15 @@ class OpenCell(StaysInProcess):
         return self._opening.fence.token
 
     async def put(self, value: bytes | None = None, changes: Sequence[Change] = ()) -> tuple[bool, ...]:
-        """Write ``value``, if given, and apply ``changes`` to the key-value entries stored beside it. All
-        of this is one atomic step.
+        """Write to this cell in one atomic step. A cell is a lock-protected record with one main
+        value and a dict of entries.
 
-        Returns one bool for each change, which says whether it was made. Deleting a missing entry gives False. So does
-        a `Change` with ``create=True`` whose entry already exists.
+        ``value``, if given, replaces the main value. Each item of ``changes`` sets or deletes one entry.
 
-        Raises `StaleToken` if a later holder of the lock has called `Cell.open`. Raises
+        Returns one bool per change, which says whether the change was made. Deleting a missing entry gives False. So
+        does a change with ``create=True`` whose entry already exists.
+
+        Raises `StaleToken` if a later holder of the lock has taken over write access with `Cell.open`. Raises
         `Unavailable` if nothing was written.
 
         Raises `OutcomeUnknown` if no reply came within the client's request timeout, ``patience_s``. The write may then
@@ -113,10 +116,11 @@ class OpenCell(StaysInProcess):
             return await cells.put(self._session, self._opening, value, changes)
 
     async def set(self, key: str, value: bytes, create: bool = False) -> bool:
-        """Store ``value`` in the entry ``key``, and return True. Entries are key-value pairs that are stored
-        beside this object's main value.
+        """Store ``value`` under ``key`` in this lock-protected record, and return whether it was stored.
 
-        With ``create=True``, an existing entry is left unchanged and False is returned.
+        By default, an existing value is overwritten. ``create=True`` means "create only": if the key exists, nothing
+        changes and the result is False.
+
         Raises the same errors as `put`.
         """
         return (await self.put(changes=[cells.entry(key, value, create)]))[0]
@@ -126,15 +130,14 @@ class OpenCell(StaysInProcess):
         return (await self.put(changes=[Change(key, None)]))[0]
 
     async def __getitem__(self, key: str) -> bytes:
-        """Return the bytes that are stored under ``key``. Raises KeyError if there are none.
+        """Fetch the bytes stored under ``key`` from the server. Raises KeyError if there are none.
 
-        Usage: ``data = await cell[key]``.
+        This is a network request, so the lookup must be awaited: ``data = await cell[key]``.
         """
         return (await self.entries([key]))[key]
 
     async def entries(self, keys: Sequence[str] | None = None) -> Mapping[str, bytes]:
-        """Read the key-value pairs (entries) that are stored beside this object's main value,
-        and return them as a mapping.
+        """Fetch the key-value entries of this lock-protected record from the server.
 
         ``keys`` selects the entries to read; the default is all. Keys that do not exist are left out.
         """

@@ -127,13 +127,13 @@ class Leadership(LeadershipBase, Lease):
         super().__init__(session, claim_state)
 
     async def update(self, payload: bytes | None = None) -> None:
-        """Publish this leader's progress to the processes that observe the election.
+        """Publish this leader's status to the processes that observe the election.
 
-        The leader first records its progress locally with `note`, for example
-        ``note("loaded the cache", state="running")``. This method then sends those texts to the backend.
+        The status has two parts. One is the progress that you recorded earlier with `note`, as in
+        ``note("loaded the cache", state="running")``. The other is your own data, first passed to `Election.campaign`.
+        Pass ``payload`` to replace that data.
 
-        If ``payload`` is given, it replaces the bytes that the leader passed to `Election.campaign`. Raises `LeaseLost`
-        or `StaleToken` if this leadership is over.
+        Raises `LeaseLost` or `StaleToken` if this process no longer leads.
         """
         self._session.refuse_fork()
         async with self._lock:
@@ -148,8 +148,9 @@ class Leadership(LeadershipBase, Lease):
 
     @property
     def can_hand_over(self) -> bool:
-        """Whether the backend supports asking a leader to resign from another process. If it does not, registering a
-        callback for such requests with `on_hand_over` raises `Unsupported`.
+        """Whether the backend lets other processes ask this leader to resign.
+
+        If False, you cannot register a callback for such requests: `on_hand_over` raises `Unsupported`.
         """
         return self._session.engine.capabilities.groups
 

@@ -61,8 +61,8 @@ class Lock:
     async def _acquire(self, session: Session, timeout_s: float | None, block: Lock | None = None) -> Lease:
         """Wait for the lock, and return its lease.
 
-        ``block`` is the lock object whose ``async with`` statement is being entered, or None for a direct call. It is
-        recorded with the lease, so that the end of that statement releases the right one.
+        In ``async with lock:``, ``block`` is ``lock``. It is saved with the lease, and tells the end of that statement
+        which lease to release. Outside such a statement, it is None.
         """
         spec = self._spec
         lease: Lease | None = session.held_leases.top(spec.key) if spec.reentrant else None
@@ -112,8 +112,10 @@ class Lock:
     async def release(self) -> None:
         """Release this lock. If the current task has acquired it several times, undo only the latest acquisition.
 
-        If the task does not hold the lock, release a lease that another task left behind when it ended. Raises
-        `Misuse` if there is no lease to release, and `LeaseLost` if the lease had already been lost.
+        A task can also clean up after another task that ended without releasing the lock. This happens only if the
+        current task does not hold the lock itself.
+
+        Raises `Misuse` if there is nothing to release, and `LeaseLost` if the lease had already been lost.
         """
         lease, last = leases.pop_held(self._client.session, self._spec)
         if last:
@@ -223,7 +225,9 @@ class RWLock:
         return Lock(self._client, lock_options.reader(self._client.capabilities, self._name, {**self._options}))
 
     def write(self) -> Lock:
-        """Return the lock for writing. Its holder excludes all readers and all other writers."""
+        """Return the write side of this read-write lock, without acquiring it. Its holder excludes all
+        readers and all other writers.
+        """
         return Lock(self._client, lock_options.writer(self._client.capabilities, self._name, {**self._options}))
 
 

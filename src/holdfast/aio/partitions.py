@@ -46,8 +46,8 @@ class Partitions:
         grace_s: float = 0.0,
         revoke_timeout_s: float = REVOKE_TIMEOUT_S,
     ) -> Share:
-        """Join the processes (members) that divide these partitions of work among themselves. Return a `Share`, which
-        shows the partitions that this member owns.
+        """Become a member of the group of processes that divide these partitions of work among themselves. Return a
+        `Share`, which shows the partitions that this member owns.
 
         The share changes in the background as members join and leave, until you call `Share.leave`. ``payload`` is
         visible to anyone who lists the members.
@@ -96,16 +96,20 @@ class Partitions:
         return await assigner.members(self._client.session, self._turnstile, timeout_s)
 
     async def owners(self, timeout_s: float | None = None) -> dict[int, str]:
-        """Return the present owner of each partition. Partitions that are being handed over are left out.
+        """Return which process owns each partition now. Partitions that are moving from one
+        process to another are left out.
 
-        For ``timeout_s`` see `members`.
+        Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
+        request timeout, ``patience_s``.
         """
         return await assigner.owners(self._client.session, self._turnstile, timeout_s)
 
     async def assignment(self, timeout_s: float | None = None) -> Assignment:
-        """Return which process each partition is assigned to, and when and why the assignment changed recently.
+        """Return which process each partition is assigned to. The result also lists recent reassignments,
+        with their times and reasons.
 
-        ``timeout_s`` has the same meaning as in `members`.
+        Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
+        request timeout, ``patience_s``.
         """
         return await assigner.read(self._client.session, self._turnstile, timeout_s)
 
@@ -140,9 +144,10 @@ class PartitionLease(Lease):
         self._lock = new_lock(session)
 
     async def load(self) -> bytes | None:
-        """Return the checkpoint of the partition, or None if no checkpoint was ever saved.
+        """Return the progress (checkpoint) that was last saved for this partition of the work, or
+        None if none was ever saved.
 
-        Raises `StaleToken` or `LeaseLost` if another member owns the partition.
+        Raises `StaleToken` or `LeaseLost` if another process now owns the partition.
         """
         async with self._lock:
             return (await self._open()).value

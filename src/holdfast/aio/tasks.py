@@ -25,11 +25,10 @@ class BlockCanceller(Protocol):
     def fire(self) -> None: ...
 
     def disarm(self, error: BaseException | None) -> bool:
-        """Mark the end of a task's cancellable block of code. After this call, the method `fire`
-        no longer cancels the task.
+        """Turn this task canceller off, because the block of code that it could cancel has ended.
 
-        ``error`` is the exception that ended the block, or None. Return True if it is a
-        cancellation that `fire` caused.
+        ``error`` is the exception that ended the block, or None. Return True if that exception is a
+        cancellation that this object caused.
         """
         ...
 
@@ -46,7 +45,7 @@ class TaskRuntime(Runtime, Protocol):
     def lock(self) -> Callable[[], AbstractAsyncContextManager[Any]]: ...
 
     def is_over(self) -> bool:
-        """Return whether the event loop was closed, or the run of trio has ended."""
+        """Return whether the asyncio event loop is closed. Under trio, return whether ``trio.run()`` has ended."""
         ...
 
     async def close(self) -> None:
@@ -77,7 +76,9 @@ def check_function(function: F) -> F:
 
 
 class AsyncLeaseBase(LeaseBase):
-    """A lease that can cancel its ``async with`` block when the lease is lost."""
+    """The base class of async leases. If a lease is lost during an ``async with`` block, it can cancel
+    the task that runs the block.
+    """
 
     __slots__ = ("_canceller",)
 

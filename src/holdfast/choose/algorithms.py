@@ -32,15 +32,17 @@ def capacity(nodes: int) -> int:
 class Algorithm:
     """A consistent-hashing algorithm that the command `holdfast choose ring` can recommend.
 
-    ``algorithm`` is the name of the algorithm in `placement.ALGORITHMS`. If it assigns keys exactly as another program
-    does, ``places_as`` names that program.
+    The field ``algorithm`` is its name in `placement.ALGORITHMS`. Some algorithms are compatible with another program,
+    such as twemproxy: both map each key to the same node. The field ``places_as`` then names that program.
     """
 
     key: str
     title: str
     algorithm: str
     code: str
-    """The Python code that creates the placement from ``nodes``. {table_size} and {capacity} are filled in."""
+    """A code sample that shows users how to set up this algorithm, such as ``HashRing(nodes)``. It may contain the
+    placeholders {table_size} and {capacity}.
+    """
     good_for: str
     ranges: bool = False
     places_as: str = ""
@@ -81,7 +83,7 @@ CANDIDATES = (
         "HashRing",
         "ring",
         "HashRing(nodes)",
-        "most purposes; can list what moves as ranges of hashes",
+        "most purposes; can list the ranges of hashes that move when nodes change",
         ranges=True,
     ),
     Algorithm(
@@ -97,8 +99,8 @@ CANDIDATES = (
         "MultiProbe",
         "multiprobe",
         "MultiProbe(nodes)",
-        "very many nodes, known by their names only",
-        note="only the share of the busiest node is limited: with two or three nodes, shares may differ a lot",
+        "very many nodes, when clients share nothing but the nodes' names",
+        note="MultiProbe only limits the load of the busiest node: with two or three nodes, loads may differ a lot",
     ),
     Algorithm(
         "maglev",
@@ -106,7 +108,7 @@ CANDIDATES = (
         "maglev",
         "Maglev(nodes, table_size={table_size})",
         "load balancers that need the fastest lookups",
-        note="every change of the nodes rebuilds its whole table",
+        note="Maglev rebuilds its whole lookup table on every change of the nodes",
     ),
     Algorithm("jump", "Jump", "jump", "Jump(nodes)", "numbered shards"),
     Algorithm(
@@ -114,8 +116,8 @@ CANDIDATES = (
         "Choose",
         "choose",
         "Choose(nodes)",
-        "nodes that are often added and removed, without weights",
-        note="after most of its nodes were removed, lookups become much slower; then create a new one",
+        "unweighted nodes that are often added and removed",
+        note="lookups become much slower once most nodes have been removed; then create a new Choose object",
     ),
     Algorithm(
         "anchor",
@@ -125,7 +127,7 @@ CANDIDATES = (
         "fast lookups with a fixed capacity",
         capacity=True,
         moves_more_with_zones=True,
-        note="changing its capacity later moves most keys",
+        note="capacity= is the maximum number of nodes; changing it later moves most keys",
     ),
     Algorithm(
         "ketama-libmemcached",
@@ -173,9 +175,13 @@ class RingFigures(NamedTuple):
     excess: float | None
     """The load of the busiest node, divided by the load that it would have with a perfect algorithm."""
     moved: float | None
-    """The number of keys that move when a node is removed, divided by the number of those that have to move."""
+    """How many keys move when a node is removed, divided by how many keys that node had. The
+    ideal is 1: no other keys move.
+    """
     strays: float
-    """The share of the moved keys that unnecessarily moved from one remaining node to another."""
+    """The fraction of key moves that were needless when a node was removed. A move is needless if the key
+    was not on the removed node.
+    """
 
 
 def shipped_ring_figures(nodes: int) -> tuple[int, dict[str, RingFigures]]:

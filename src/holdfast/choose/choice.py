@@ -20,7 +20,9 @@ from typing import Generic, TypeVar
 C = TypeVar("C")
 
 SAME = 1.5
-"""Measured figures that differ by less than this factor count as equal, as they come from a shared machine."""
+"""Benchmark results that differ by less than this factor count as equal. They are noisy, because they were
+measured on a shared machine.
+"""
 
 
 @dataclass(frozen=True)
@@ -62,11 +64,10 @@ class Criterion(Generic[C]):
         return -figure if self.more else figure
 
     def keeps(self, candidate: C, best: C) -> bool:
-        """Return whether ``candidate`` ties with ``best`` on this measure. For example, two lock backends tie on
-        latency if they are about equally fast.
+        """Return whether ``candidate`` is about as good as ``best``, or better, on this one ranking criterion.
 
-        Two values tie if they differ by no more than the factor ``self.tolerance``. A candidate that is better
-        than ``best`` also gives True.
+        For example, if the criterion is latency, a lock backend passes if it is nearly as fast as the fastest one. Its
+        value may be worse by at most the factor ``self.tolerance``.
         """
         figure, best_figure = self.figure(candidate), self.figure(best)
         if figure is None or best_figure is None:
@@ -160,7 +161,7 @@ def _ranked(
         return []
     if not rest:
         first = RankedCandidate(pool[0], behind)
-        why = behind or "equal in all criteria; the order of the list decided"
+        why = behind or "equal in all criteria to the winner, which is listed first"
         return [first, *(RankedCandidate(one, why) for one in pool[1:])]
     criterion, *others = rest
     best = min(pool, key=criterion.sort_key)

@@ -14,14 +14,15 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 KEPT, FORGETS, STOPS = "kept", "may forget", "stops"
-"""The outcomes of a fault.
+"""The three possible outcomes when a lock service suffers a fault, such as a power failure.
 
-KEPT: all held locks, tokens and cells are intact. FORGETS: the newest changes may be lost, so that two clients can hold
-a lock for a moment, or the last write to a cell is missing. STOPS: no lock can be acquired until a person has repaired
-it."""
+KEPT: all held locks, fencing tokens and stored values are intact. FORGETS: the newest changes may be lost. Two clients
+may then hold a lock for a moment, or a stored value may lack its last write. STOPS: no lock can be acquired until an
+operator has repaired the service.
+"""
 
 FAULTS = {
-    "restart": "the process of the engine ends and is started again, with its disk",
+    "restart": "the server process ends and is started again; its disk is intact",
     "power": "the machine loses its power, and with it everything that was not synced to the disk",
     "node": "the machine and its disk are lost for good",
 }
@@ -42,16 +43,19 @@ class FaultOutcome(NamedTuple):
 SHORTEST_TTL_S = 1.0
 """The shortest advised lease. Any pause could end a shorter one: a garbage collection, a busy machine, a slow disk."""
 LONGEST_TTL_S = 15.0
-"""The longest advised lease, which is the default. A longer one only delays others when a holder dies."""
+"""The longest lease TTL that holdfast recommends, in seconds. It is also the default TTL. A longer one gains nothing,
+and keeps a dead holder's lock blocked for longer.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Deployment:
-    """A way to run a lock service, such as a single Redis server or three etcd members.
+    """A way to run a lock service, such as a single Redis server or three etcd members. ``servers`` is
+    how many servers it needs.
 
-    ``servers`` is the number of servers to run. ``claim_lasts_s(ttl_s)`` returns how many seconds a lock can stay taken
-    after its holder has died. ``death_noticed_s`` is how many seconds the service itself needs to detect a holder's
-    death, or None if it cannot.
+    Two fields say how soon a lock becomes free after its holder has died. ``claim_lasts_s(ttl_s)`` returns the seconds
+    until the holder's lease expires. Some services notice the death without waiting for that, after ``death_noticed_s``
+    seconds. For the others, that field is None.
     """
 
     key: str
@@ -61,9 +65,13 @@ class Deployment:
     faults: Mapping[str, FaultOutcome]
     reach: str = "many"
     engine: str = ""
-    """The section of `docs/measured/locks.md` that compares locks on this engine."""
+    """The backend's name, such as "Redis", as it appears in the headings of the benchmark
+    report `docs/measured/locks.md`.
+    """
     setting_of: str = ""
-    """The key of the deployment that becomes this one by a change of settings; empty if there is none."""
+    """The ID of another server setup that users can turn into this one just by reconfiguring it, or "" if there is
+    none. For example, it is "redis" for the setup "Redis, syncing every write".
+    """
     claim_lasts_s: Callable[[float], float] = lambda ttl_s: ttl_s
     shortest_ttl_s: float = SHORTEST_TTL_S
     death_noticed_s: float | None = None
@@ -128,7 +136,10 @@ _ON_DISK = FaultOutcome(KEPT, "nothing is lost: every write is on disk before it
 
 
 def _failover(tested_by: str) -> dict[str, FaultOutcome]:
-    explanation = "a replica takes over, but it may lack the newest locks; until a renewal, two clients may hold one"
+    explanation = (
+        "a replica takes over, but it may lack the newest locks; two clients may hold the same lock until the "
+        "first tries to renew its lease"
+    )
     return {fault: FaultOutcome(FORGETS, explanation, "" if fault == "power" else tested_by) for fault in FAULTS}
 
 
@@ -145,12 +156,15 @@ DEPLOYMENTS = (
         {
             "restart": FaultOutcome(
                 KEPT,
-                "there is no server that could restart; everything that was committed is kept",
+                "this backend needs no server; if a client restarts, everything that was committed is kept",
                 "test_what_killed_writers_had_committed_is_recovered_from_the_log",
             ),
             "power": FaultOutcome(
                 FORGETS,
-                "all locks are free, since their holders have died, too; a cell may have lost its last writes",
+                (
+                    "all locks are free, since their holders died with the machine; stored values may have lost "
+                    "their last writes"
+                ),
                 "test_after_a_reboot_nobody_of_before_holds_anything_and_tokens_go_on",
             ),
             "node": _alone("the machine"),
@@ -169,16 +183,23 @@ DEPLOYMENTS = (
         {
             "restart": FaultOutcome(
                 FORGETS,
-                "changes since the last snapshot are lost; until a renewal, two clients may hold a lock",
+                (
+                    "changes since the last snapshot are lost; two clients may hold a lock until the first tries "
+                    "to renew its lease"
+                ),
                 _FORGOT,
             ),
             "power": FaultOutcome(
-                FORGETS, "changes since the last snapshot are lost; until a renewal, two clients may hold a lock"
+                FORGETS,
+                (
+                    "changes since the last snapshot are lost; two clients may hold a lock until the first tries "
+                    "to renew its lease"
+                ),
             ),
             "node": _alone("the server"),
         },
         engine="Redis",
-        note="set maxmemory-policy noeviction; otherwise a full memory can delete locks that are held",
+        note="set maxmemory-policy noeviction; otherwise Redis may delete held locks when its memory is full",
     ),
     Deployment(
         "redis-synced",
@@ -206,8 +227,10 @@ DEPLOYMENTS = (
         },
         engine="PostgreSQL",
         death_noticed_s=0.5,
-        note="keep fsync on. The death of a holder is only noticed at once with ends_with_connection=true in the URL; "
-        "then a client also loses its locks when its connection breaks",
+        note=(
+            "keep fsync on. Also, to free a dead holder's lock at once, put ends_with_connection=true in the "
+            "URL; a client then also loses its locks when its connection breaks"
+        ),
     ),
     Deployment(
         "etcd",
@@ -228,7 +251,7 @@ DEPLOYMENTS = (
         shortest_ttl_s=2.0,
         round_trips=4,
         thousands_wait=False,
-        note="if all members lose their data at the same time, tokens start again from low numbers",
+        note="if all etcd members lose their data at the same time, fencing tokens start again from low numbers",
     ),
     Deployment(
         "zookeeper",
@@ -247,8 +270,10 @@ DEPLOYMENTS = (
         shortest_ttl_s=1.75,
         round_trips=4,
         thousands_wait=False,
-        note="each ttl_s takes a session of its own; if all servers lose their data at the same time, tokens start "
-        "again from low numbers",
+        note=(
+            "a client opens one ZooKeeper session for each lease length (ttl_s) that it uses. Also, if all "
+            "servers lose their data at the same time, fencing tokens start again from low numbers"
+        ),
     ),
     Deployment(
         "quorum",
@@ -293,7 +318,10 @@ DEPLOYMENTS = (
         5,
         _failover(_UNREPLICATED),
         engine="Redis",
-        note="a primary, a replica and three sentinels; ?wait_replicas=1 makes lost locks rarer, but not impossible",
+        note=(
+            "needs a primary, a replica and three sentinels; with ?wait_replicas=1 in the URL, a failover loses "
+            "locks less often, but it still can"
+        ),
     ),
     Deployment(
         "cluster",

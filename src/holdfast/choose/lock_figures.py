@@ -20,13 +20,15 @@ class LockFigures:
     pair_s: float
     """The time to acquire and release the lock while nobody else wants it."""
     kept_pair_s: float
-    """The time to acquire and release a sticky lock that its process has kept."""
+    """The seconds to acquire and release a lock that the process has cached since its last use (``sticky=True``)."""
     processes: int
-    """How many processes competed for the lock when the next four values were measured."""
+    """How many processes competed for one lock in the benchmarks of throughput and waiting time."""
     handovers_per_s: float
     longest_wait_s: float
     batched_per_s: float
-    """Acquisitions in a second, of a sticky lock with batches of 5 ms."""
+    """Lock acquisitions per second when each process may keep and reuse the lock for 5 ms before passing it on
+    (``sticky=True, batch_s=0.005``).
+    """
     batched_longest_wait_s: float
     ttl_s: float
     takeover_s: float
@@ -43,8 +45,8 @@ class LockFigures:
 class MeasuredLocks:
     """The measured speed of locks on each kind of lock service.
 
-    The attribute ``figures`` has the results that come with holdfast. The attribute ``here`` has results from the
-    user's own servers, which take precedence.
+    There are two sets of benchmark results. The field ``figures`` has those that are bundled with holdfast. The field
+    ``here`` has those measured on the user's own servers, which take precedence.
     """
 
     figures: Mapping[str, LockFigures]

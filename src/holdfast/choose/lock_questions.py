@@ -15,12 +15,15 @@ QUESTIONS = (
     ),
     Question(
         "double",
-        "What happens if two programs hold the lock at once, as is possible for a moment after a lease has expired?",
+        (
+            "After a lease has expired, two programs may hold the lock for a moment. What would that do to your "
+            "application?"
+        ),
         {
             "waste": "some work is done twice, which does no harm",
-            "cell": "data becomes wrong, and is small enough for a cell of holdfast",
-            "token": "data becomes wrong, but the place where it is stored can check the lease's token",
-            "unguarded": "data becomes wrong, and the place where it is stored cannot check anything",
+            "cell": "it corrupts data that is small enough to keep in holdfast's own lock-protected storage (a cell)",
+            "token": "it corrupts data, but my storage can check fencing tokens to refuse a former holder's writes",
+            "unguarded": "it corrupts data, and my storage cannot check fencing tokens",
         },
     ),
     Question(
@@ -33,13 +36,13 @@ QUESTIONS = (
     Question(
         "sites",
         "In how many data centres can the servers of the lock service run?",
-        {"1": "in one", "2": "in two", "3": "in three or more; one of them may be small"},
+        {"1": "in one", "2": "in two", "3": "in three or more data centres; one small server is enough for the third"},
         "1",
     ),
     Question(
         "site_loss",
         "If a whole data centre is lost, what must happen?",
-        {"stop": "locks may stop until a person acts", "continue": "locks must go on by themselves"},
+        {"stop": "locking may be unavailable until an operator steps in", "continue": "locks must go on by themselves"},
         "stop",
     ),
     Question(
@@ -90,7 +93,9 @@ QUESTIONS = (
         most=1e6,
     ),
     Question(
-        "latency_ms", "How many milliseconds may it take to acquire and release a free lock? (0: any)", default=0.0
+        "latency_ms",
+        "What is your limit, in milliseconds, for acquiring and releasing a free lock? (0: no limit)",
+        default=0.0,
     ),
     Question(
         "round_trip_ms",
@@ -101,11 +106,11 @@ QUESTIONS = (
     ),
     Question(
         "prefer",
-        "Which solution should come first, if several are suitable?",
+        "If several lock services are suitable, which do you prefer?",
         {
             "simple": "the one that needs the least additional setup",
-            "fast": "the one that hands over a busy lock most often, or acquires a free lock fastest",
-            "available": "the one that survives the most faults and loses the least",
+            "fast": "the service with the highest throughput for a busy lock, or the lowest latency for a free lock",
+            "available": "the service that survives the most faults, and is least likely to lose locks or data",
         },
         "simple",
         interactive=False,

@@ -20,9 +20,10 @@ BATCH_MS = 5.0
 
 
 class LockingMode(Enum):
-    """A mode of acquiring the same lock repeatedly: by queueing on the server each time, or as a sticky lock.
+    """How a process handles a lock that it needs again and again.
 
-    A process keeps a sticky lock between uses, until another process wants it.
+    With QUEUE, it queues on the server for each use. With STICKY, it keeps the lock between uses until another process
+    wants it. BATCH is like STICKY, but the process may go on reusing the lock for 5 ms while others wait.
     """
 
     QUEUE = ""
@@ -38,15 +39,17 @@ class LockingMode(Enum):
 
 
 class ModeOnDeployment(NamedTuple):
-    """The benchmark results for one way of reusing a lock, on one lock service.
+    """The benchmark results for a process that acquires the same lock many times, on one lock service.
 
-    ``mode`` says whether a process queues for the lock each time, or keeps it between uses. Values that
+    ``mode`` says whether the process queues for the lock each time, or keeps it between uses. Values that
     were not measured are None.
     """
 
     mode: LockingMode
     pair_s: float | None
-    """The time to acquire and release the lock in the process that had it last."""
+    """The seconds that a process needs to acquire and release the lock again, if nobody
+    else has taken it in between.
+    """
     turns_per_s: float | None
     longest_wait_s: float | None
 
@@ -88,10 +91,11 @@ def choose_mode(
 
 
 def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
-    """Return the checks that decide which ways of acquiring a lock suit the user's ``answers``
-    to `holdfast choose lock`.
+    """Return the rules that decide whether `holdfast choose lock` may advise a user to keep a lock between uses, or
+    to queue for it each time.
 
-    For example, if the user wants fairness, a process must not take the lock again while others wait.
+    Each rule returns the reason why one such mode conflicts with the user's ``answers``, or None. For example, if the
+    user wants fairness, one rule rejects the mode in which a process reuses the lock while others wait.
     """
 
     def recipe(one: ModeOnDeployment) -> str | None:
@@ -99,7 +103,10 @@ def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
 
     def token(one: ModeOnDeployment) -> str | None:
         if one.mode is not LockingMode.QUEUE and answers.double == "token":
-            return "all holders of a sticky lease have the same token, so a storage could not refuse the former ones"
+            return (
+                "a lock that is kept between uses (sticky) keeps the same token, so your storage could not "
+                "refuse late writes from an earlier use"
+            )
         return None
 
     def order(one: ModeOnDeployment) -> str | None:
@@ -111,16 +118,22 @@ def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
 
     def turns(one: ModeOnDeployment) -> str | None:
         if one.mode is LockingMode.STICKY and answers.again == "any" and answers.contended:
-            return "another process usually takes the lock next, so keeping it gains nothing"
+            return "another process usually takes the lock next, so keeping it between uses gains nothing"
         if one.mode is LockingMode.BATCH and not answers.contended:
-            return "nobody else wants the lock, so batches gain nothing"
+            return "nobody else wants the lock, so reusing it in batches before passing it on gains nothing"
         if one.mode is LockingMode.BATCH and answers.hold_ms >= BATCH_MS:
-            return f"the lock is held for {answers.hold_ms:g} ms, so only one use fits into a batch of {BATCH_MS:g} ms"
+            return (
+                f"you hold the lock for {answers.hold_ms:g} ms at a time, too long to acquire it twice within one "
+                f"turn (batch) of {BATCH_MS:g} ms"
+            )
         return None
 
     def latency(one: ModeOnDeployment) -> str | None:
         if answers.latency_ms and one.pair_s is not None and one.pair_s * 1e3 > answers.latency_ms:
-            return f"a free lock takes {duration(one.pair_s)}, but {answers.latency_ms:g} ms are required"
+            return (
+                f"acquiring and releasing a free lock takes {duration(one.pair_s)}, but your limit is "
+                f"{answers.latency_ms:g} ms"
+            )
         return None
 
     return [Rule("recipe", recipe), Rule("token", token), Rule("order", order), Rule("turns", turns),

@@ -22,17 +22,22 @@ class LockCandidate(NamedTuple):
     """A server setup for locks that `holdfast choose lock` may recommend, with the speed that
     the user can expect from it.
 
-    ``pair_s`` is the time to acquire and release a free lock, including the user's network latency. ``pair_s``,
-    ``quickest_s`` and ``turns_per_s`` are None if the setup was not measured.
+    ``pair_s`` is the time to acquire and release a free lock, including the user's network latency. ``quickest_s`` is
+    the same time if the process may cache the lock between uses. ``turns_per_s`` is how often per second a busy lock
+    can change hands. All three are None if the setup was not measured.
     """
 
     deployment: Deployment
     pair_s: float | None
     quickest_s: float | None
-    """The time to acquire and release a free lock that is sticky, or ``pair_s`` if the lock cannot be sticky."""
+    """The best-case time to acquire and release a free lock, in seconds. It assumes that the process caches the lock
+    between uses (``sticky=True``), if the user's requirements allow that.
+    """
     turns_per_s: float | None
     setup_steps: int
-    """What has to be set up: 0 is nothing, 1 a setting, and 1 + n means n servers."""
+    """A score for the user's setup effort. 0 means no work. 1 means reconfiguring a server that already runs. If new
+    servers are needed, the score is their number plus 1.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +48,9 @@ class LockAdvice:
     measured: MeasuredLocks
     choice: RankedChoice[LockCandidate]
     mode: RankedChoice[ModeOnDeployment] | None
-    """How to take the lock on the best deployment; None if no deployment is suitable."""
+    """The advice on whether to queue for the lock each time, or to keep it between uses. It applies to the recommended
+    lock service, and is None if no service is suitable.
+    """
     ttl_s: float | None
     warnings: tuple[str, ...] = field(default=())
 
@@ -106,9 +113,12 @@ def rules(answers: LockAnswers) -> list[Rule[LockCandidate]]:
         if answers.site_loss == "stop":
             return None
         if answers.sites == "1" or not one.servers:
-            return "all of it is in the data centre that is lost"
+            return "runs in a single data centre, so it cannot survive the loss of that data centre"
         if answers.sites == "2":
-            return "with two data centres, the one that is left has no majority, so it cannot go on by itself"
+            return (
+                "if one of two data centres is lost, the other has no majority of the servers, so it cannot go "
+                "on by itself"
+            )
         return survives("node")(one)
 
     def takeover(one: Deployment) -> str | None:
@@ -119,12 +129,18 @@ def rules(answers: LockAnswers) -> list[Rule[LockCandidate]]:
 
     def thousands(one: Deployment) -> str | None:
         if answers.contenders >= MANY and not one.thousands_wait:
-            return f"each new waiter lists all others, which is too slow with {answers.contenders:,} of them"
+            return (
+                "each new waiter fetches the list of all other waiters from the server, which is too slow with "
+                f"{answers.contenders:,} of them"
+            )
         return None
 
     def latency(one: LockCandidate) -> str | None:
         if answers.latency_ms and one.quickest_s is not None and one.quickest_s * 1e3 > answers.latency_ms:
-            return f"a free lock takes {duration(one.quickest_s)}, but {answers.latency_ms:g} ms are required"
+            return (
+                f"acquiring and releasing a free lock takes {duration(one.quickest_s)}, but your limit is "
+                f"{answers.latency_ms:g} ms"
+            )
         return None
 
     return [
@@ -135,7 +151,7 @@ def rules(answers: LockAnswers) -> list[Rule[LockCandidate]]:
 
 
 MANY = 1000
-"""From this number of waiters for one lock on, `docs/locks.md` advises against ZooKeeper and etcd."""
+"""If one lock has this many waiters or more, `docs/locks.md` advises against ZooKeeper and etcd."""
 
 
 def criteria(answers: LockAnswers) -> list[Criterion[LockCandidate]]:
@@ -167,10 +183,10 @@ def criteria(answers: LockAnswers) -> list[Criterion[LockCandidate]]:
 
 
 def describe_setup(setup_steps: float) -> str:
-    """Describe what a user still has to set up before a lock service can be used.
+    """Turn the effort score ``setup_steps`` into words that tell a user what to set up for a lock service.
 
-    The result is "nothing", "a setting", or a count such as "3 servers". "a setting" means reconfiguring a server
-    that the user already runs.
+    A score of 0 gives "nothing". 1 gives "a setting": the user must reconfigure an existing server. Higher scores stand
+    for new servers; for example, 4 gives "3 servers".
     """
     servers = int(setup_steps) - 1
     return ("nothing", "a setting")[int(setup_steps)] if servers < 1 else f"{servers} server{'s' * (servers > 1)}"
@@ -200,25 +216,26 @@ def _site_warnings(answers: LockAnswers, best: Deployment | None) -> list[str]:
     found: list[str] = []
     if answers.site_loss == "continue" and answers.sites != "3":
         found.append(
-            "locks only go on by themselves with servers at three sites; one small server at another provider is "
-            "enough for the third (--sites 3)"
+            "to survive the loss of a data centre automatically, locks need servers at three sites; one "
+            "small server at another provider is enough for the third (--sites 3)"
         )
         found.append(
-            "with two data centres, a person can promote a synchronous standby (--sites 2 --site-loss stop "
-            "--survive node), or each data centre can have its own engine for its own data"
+            "with two data centres, you can fail over by hand to a synchronous standby (for advice, run "
+            "again with --sites 2 --site-loss stop --survive node). Or give each data centre its own lock "
+            "service for its own data"
         )
     if best is None or not best.servers:
         return found
     if answers.site_loss == "continue":
         found.append(
-            "spread the servers so that no data centre has a majority of them. Put a primary, its copy and the tool "
-            "that promotes the copy in different data centres"
+            "spread the servers so that no data centre has a majority of them. Put a primary, its replica "
+            "and the failover manager in different data centres"
         )
     elif answers.sites == "2":
         found.append(
-            "if the data centre with the primary or with most of the servers is lost, locks stop. Make sure that it "
-            "really is off before you start the engine in the other one; only a synchronous standby there is sure "
-            "to have all locks and cells"
+            "locks stop working if you lose the data centre that has the primary server or the majority of "
+            "servers. Before you fail over to the other data centre, make sure that the old servers are "
+            "really down. Only a synchronous standby is sure to have all locks and stored values"
         )
     return found
 
@@ -227,7 +244,8 @@ def _warnings(answers: LockAnswers, best: Deployment, mode: ModeOnDeployment | N
     found: list[str] = []
     if answers.double == "cell":
         found.append(
-            "write the data through a cell that is opened under the lease; it refuses writes after the lease has ended"
+            "keep the data in a cell, holdfast's lock-protected storage, and get write access with "
+            "cell.open(lease); the cell then refuses writes from former holders of the lock"
         )
     if answers.double == "token":
         found.append(
@@ -236,16 +254,18 @@ def _warnings(answers: LockAnswers, best: Deployment, mode: ModeOnDeployment | N
         )
     if answers.double == "unguarded":
         found.append(
-            "no lock makes this safe: a holder that was paused for longer than its lease still writes afterwards. "
-            "Find a way to check the lease's token, or let a single process do all writes"
+            "no lock makes unchecked writes safe: a holder that was paused for longer than its lease still "
+            "writes afterwards. Make your storage check the fencing token (lease.token), or let a single "
+            "process do all writes"
         )
     if best.servers and best.needs_death_detection(answers.takeover_s):
         found.append(
-            "to free the lock of a dead holder this fast, add ?ends_with_connection=true to the URL; a client then "
-            "also loses its locks when its connection breaks"
+            "to free a crashed holder's lock as fast as you asked for, add ?ends_with_connection=true to the "
+            "URL; a client then also loses its locks when its connection breaks"
         )
     if mode is not None and mode.mode is LockingMode.BATCH:
         found.append(
-            "if N processes want the lock, each waits for up to N × (5 ms + the time for which the lock is held)"
+            "with batch_s=0.005, a process may reuse the lock for 5 ms; so if N processes want the lock, "
+            "each waits for up to N × (5 ms + the time for which the lock is held)"
         )
     return found

@@ -18,10 +18,13 @@ from .lock_figures import LockFigures
 from .takeover import takeover_s
 
 TTL_S = 2.0
-"""The lease of the holder that is killed. It is the shortest that every engine supports."""
+"""The lease length, in seconds, for the benchmark that kills a lock's holder and times how soon a waiter gets the lock.
+It is the shortest length that every backend supports.
+"""
 SESSION_TTL_S = 1.75
-"""The length of this lease on ZooKeeper, where it depends on the client's session. It is the shortest with ZooKeeper's
-defaults."""
+"""The lease length, in seconds, for benchmarking how soon ZooKeeper frees a killed holder's lock. There the length
+depends on the session timeout. ZooKeeper's default settings allow no shorter lease.
+"""
 BATCH_S = 0.005
 WARM = 20
 
@@ -56,7 +59,7 @@ def measure(
         make_sticky = functools.partial(make, "batch", Queue(), sticky=True, batch_s=BATCH_S)
         with team.contenders(processes, make_sticky) as crew:
             batches = crew.contest(seconds, 0)
-    say("the time until a waiting client gets a lock whose holder was killed")
+    say("how soon a waiting client gets a lock after its holder is killed")
     short = with_session_ttl(url) if has_session_ttl else url
     ttl_s = None if has_session_ttl else TTL_S
     taken = [

@@ -29,12 +29,16 @@ from ..placement.hashing import Key
 from .algorithms import CANDIDATES, RingFigures, capacity, table_size
 
 ENOUGH = 10_000
-"""The least number of keys in a measured batch. If there are fewer, they are repeated."""
+"""The minimum number of keys for timing a bulk lookup. If the user gives fewer keys, they are repeated."""
 ROUNDS = 5
 SCORES = 20_000_000
-"""How many scores Rendezvous may compute in one round, so that the measurement does not take minutes."""
+"""Limits the benchmark of rendezvous hashing, which computes a score for every pair of key and node. One timed run may
+compute this many scores. Without a limit, the benchmark could take minutes.
+"""
 CHANGES = 4
-"""How many nodes are removed, each from a new copy, to measure how many keys move."""
+"""How many node removals the benchmark tries, to measure how many keys move. Each removal starts from a
+fresh copy of the hash ring.
+"""
 
 PRESETS: Mapping[str, Callable[[Mapping[str, Node]], Placement]] = {
     "ketama-libmemcached": ketama_libmemcached,
@@ -71,8 +75,7 @@ def measure(
 
     If no keys are given, integers are used. Algorithms that do not support the nodes' weights are skipped.
 
-    ``places_as`` can name a program such as "twemproxy". Then only the algorithms that assign keys to the same nodes as
-    that program are measured.
+    To measure the algorithms that are compatible with another program, pass its name, as in ``places_as="twemproxy"``.
     """
     found: dict[str, RingFigures] = {}
     for one in CANDIDATES:
@@ -117,11 +120,13 @@ def _one_by_one(placement: Placement, keys: Sequence[Key]) -> None:
 
 
 def _excess(placement: Placement, keys: Sequence[Key], *, sampled: bool) -> float:
-    """Measure how unevenly a hashing algorithm spreads ``keys`` over its nodes. A result of 1 means as
-    evenly as can be expected.
+    """Measure how unevenly a hashing algorithm spreads ``keys`` over its nodes. 1.2 means that the busiest
+    node has 20% too much load.
 
-    The result is the load of the busiest node, divided by a baseline. The baseline is usually the busiest node's load
-    when the same number of keys is assigned at random.
+    Even random assignment leaves one node busier than average, so that is the baseline: it scores 1.
+
+    ``sampled`` means that the keys are only a sample. A hash ring's balance is then computed from the ring itself, with
+    a perfectly even spread as the baseline.
     """
     if sampled and isinstance(placement, HashRing):
         return _busiest(balance(placement))

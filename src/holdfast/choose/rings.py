@@ -27,7 +27,10 @@ QUESTIONS = (
     Question(
         "zones",
         "Are there zones, such as racks or regions, whose nodes can fail together?",
-        {"yes": "the copies of a key should be in different zones", "no": "no zones, or only one copy of each key"},
+        {
+            "yes": "I want the copies of a key to be in different zones",
+            "no": "the copies of a key need not be in different zones, or there is only one copy",
+        },
         "no",
     ),
     Question("replicas", "How many copies of each key are stored?", default=1, whole=True, least=1, most=1000),
@@ -35,8 +38,8 @@ QUESTIONS = (
         "churn",
         "Which nodes may be added or removed?",
         {
-            "end": "only the last one, as with numbered shards",
-            "any": "any of them, for example when they fail or are replaced",
+            "end": "only the last node is added or removed, as with numbered shards",
+            "any": "any node may come or go, for example when it fails or is replaced",
         },
         "any",
     ),
@@ -44,17 +47,22 @@ QUESTIONS = (
         "holds",
         "What do the nodes store?",
         {
-            "data": "data that has to be copied when its key moves",
-            "cache": "caches or connections, where some additional moves do no harm",
+            "data": "the nodes store data that must be copied when a key moves to another node",
+            "cache": (
+                "the nodes hold caches or connections, so it is harmless if a few more keys change nodes than necessary"
+            ),
         },
         "data",
     ),
     Question(
         "agree",
-        "Which programs must find the same node for a key?",
+        "Which programs must all map a key to the same node?",
         {
-            "names": "programs that only know the names of the nodes",
-            "state": "programs that get the placement itself (to_dict), or all changes in the same order",
+            "names": "programs that share only the names of the nodes, not the order in which they were added",
+            "state": (
+                "programs that share the hash ring's whole state (to_dict), or that all add and remove nodes in "
+                "the same order"
+            ),
             "libmemcached": "memcached clients that use libmemcached or a compatible placement",
             "twemproxy": "twemproxy with distribution: ketama",
             "envoy-ring": "Envoy with RING_HASH",
@@ -64,26 +72,38 @@ QUESTIONS = (
     ),
     Question(
         "ranges",
-        "Must you find out which keys move without having a list of all keys?",
+        "When nodes change, do you need to know which ranges of key hashes move?",
         {
-            "yes": "yes, as ranges of hashes, for example to move whole tables",
-            "no": "no, the keys are known, or are looked up one by one",
+            "yes": "yes, I need the ranges of hashes that move, for example to copy data in bulk",
+            "no": "no, I have a list of my keys, or I look up each key's node when I need it",
         },
         "no",
         interactive=False,
     ),
     Question("lookups", "How are keys looked up?", {"one": "one at a time", "batch": "many in one call"}, "one"),
-    Question("lookup_ns", "How many nanoseconds may a lookup take? (0: any)", default=0.0, interactive=False),
-    Question("memory_mb", "How many MB of memory may the placement take? (0: any)", default=0.0),
     Question(
-        "excess", "How many times the average may the busiest node have? (0: any)", default=0.0, interactive=False
+        "lookup_ns",
+        "What is your limit, in nanoseconds, for looking up a key's node? (0: no limit)",
+        default=0.0,
+        interactive=False,
+    ),
+    Question(
+        "memory_mb",
+        "What is your limit, in MB, for the memory of the hash ring or lookup table? (0: no limit)",
+        default=0.0,
+    ),
+    Question(
+        "excess",
+        "What is your limit for the busiest node's load, as a multiple of the average load? (0: no limit)",
+        default=0.0,
+        interactive=False,
     ),
     Question(
         "prefer",
-        "Which algorithm should come first, if several are suitable?",
+        "If several algorithms are suitable, which do you prefer?",
         {
-            "simple": "the one that needs the least common knowledge and has the most features",
-            "even": "the one with the most even shares",
+            "simple": "the algorithm with the least configuration for clients to share, and the most features",
+            "even": "the algorithm that spreads keys most evenly",
             "fast": "the one with the fastest lookups",
             "small": "the one with the least memory",
         },
@@ -95,7 +115,9 @@ QUESTIONS = (
 SAME = 1.1
 """Lookup times and memory that differ by less than this factor count as equal."""
 SAME_SHARES = 1.02
-"""Shares of nodes that differ by less than this factor count as equal."""
+"""When hashing algorithms are ranked by how evenly they spread keys, results within this factor of
+each other count as equal.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +145,9 @@ class RingCandidate(NamedTuple):
     algorithm: Algorithm
     figures: RingFigures | None
     lookup_ns: float | None
-    """The time for a lookup of one key, alone or in a batch, as the user does it."""
+    """The nanoseconds per key to look up a node, or None if not measured. If the user plans to look up many keys per
+    call, this is the time for such bulk lookups.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +157,7 @@ class RingAdvice:
     answers: RingAnswers
     choice: RankedChoice[RingCandidate]
     measured_nodes: int
-    """The number of nodes with which the figures were measured."""
+    """How many nodes were used in the benchmarks on which this advice is based."""
     source: FigureSource
     warnings: tuple[str, ...] = ()
 
@@ -177,7 +201,7 @@ def rules(answers: RingAnswers) -> list[Rule[RingCandidate]]:
 
     def order(one: RingCandidate) -> str | None:
         if answers.agree == "names" and ALGORITHMS[one.algorithm.algorithm].ordered:
-            return "also needs the order in which nodes were added and removed, not only their names"
+            return "its lookups depend on the order in which nodes were added and removed, not only on their names"
         return None
 
     def weights(one: RingCandidate) -> str | None:
@@ -195,7 +219,7 @@ def rules(answers: RingAnswers) -> list[Rule[RingCandidate]]:
             share = one.figures.strays if one.figures else 0.0
             return f"moves keys between nodes that stay{f': {share:.0%} of what moved' if share >= 0.01 else ''}"
         if one.algorithm.moves_more_with_zones and answers.zones == "yes" and answers.replicas > 1:
-            return "moves one copy more than necessary if there are zones"
+            return "with replicas in different zones, a change of nodes moves one copy more than necessary"
         return None
 
     def ranges(one: RingCandidate) -> str | None:
@@ -207,7 +231,7 @@ def rules(answers: RingAnswers) -> list[Rule[RingCandidate]]:
 
     def lookup(one: RingCandidate) -> str | None:
         if answers.lookup_ns and one.lookup_ns is not None and one.lookup_ns > answers.lookup_ns:
-            return f"a lookup takes {one.lookup_ns:,.3g} ns, but {answers.lookup_ns:g} ns are required"
+            return f"a lookup takes {one.lookup_ns:,.3g} ns, but your limit is {answers.lookup_ns:g} ns"
         return None
 
     def memory(one: RingCandidate) -> str | None:
@@ -220,9 +244,12 @@ def rules(answers: RingAnswers) -> list[Rule[RingCandidate]]:
         if not answers.excess or one.figures is None:
             return None
         if one.figures.excess is None:
-            return "its shares were not measured for so many nodes"
+            return "how evenly it spreads keys was not measured for so many nodes"
         if one.figures.excess > answers.excess:
-            return f"its busiest node has {one.figures.excess:.3g} times the average, more than {answers.excess:g}"
+            return (
+                f"its busiest node has {one.figures.excess:.3g} times the average load, but your limit is "
+                f"{answers.excess:g}"
+            )
         return None
 
     return [

@@ -19,15 +19,17 @@ from ..lab.bench.worker import interrupts_held_back
 from ..sync import connect
 
 ASLEEP_S = 0.15
-"""How long after the start of the waiter the holder is killed. The waiter is in the queue by then."""
+"""The benchmark starts a client that waits for a lock, and kills the lock's holder this many seconds later. By then
+the waiter is in the queue.
+"""
 PATIENCE_S = 120.0
 
 
 def takeover_s(url: str, *, ttl_s: float | None = None, namespace: str = "", name: str = "taken over") -> float:
     """Kill a lock's holder, and return how many seconds pass until a waiting client gets the lock.
 
-    ``ttl_s`` is the length of the holder's lease. If it is None, the lease length in ``url``
-    is used, or else 15 seconds.
+    The keyword argument ``ttl_s`` sets the length of the holder's lease. It overrides a length given in ``url``.
+    Without either, the lease lasts 15 seconds.
     """
     context = multiprocessing.get_context("spawn")
     connection, child_connection = context.Pipe()

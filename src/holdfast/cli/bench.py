@@ -75,7 +75,7 @@ class NumberList(ParamType[list[int]]):
         except ValueError:
             self.fail(f"{value!r} is not a comma-separated list of whole numbers, such as 1,4,16", param, ctx)
         if not 1 <= numbers[0] <= numbers[-1] <= MOST_WAITERS:
-            self.fail(f"each number must be from 1 to {MOST_WAITERS}, not {value!r}", param, ctx)
+            self.fail(f"each number of processes must be from 1 to {MOST_WAITERS}, not {value!r}", param, ctx)
         return numbers
 
 
@@ -108,8 +108,8 @@ class NumberList(ParamType[list[int]]):
     show_default=True,
     metavar="TIME",
     help=(
-        "How long each measurement lasts, such as 2s or 1m. There is one for every combination of --strategies "
-        "and --waiters."
+        "How long each measurement lasts, such as 2s or 1m. Every combination of --strategies and --waiters "
+        "is measured separately."
     ),
 )
 @click.option(
@@ -196,8 +196,9 @@ COLUMNS: tuple[tuple[str, Callable[[WaitingRow], str]], ...] = (
     ("idle\nCPU %", lambda row: f"{row.waiting_cpu_share * 100:.1f}"),
 )
 LEGEND = (
-    "N: the number of waiting processes; each: for one hand-over, all processes together; idle: of all waiting "
-    "processes while another one holds the lock, in % of one core"
+    "N: the number of waiting processes; 'each' columns: the calls and CPU time of all processes per "
+    "hand-over of the lock; 'idle' columns: the calls and CPU use (% of one core) of all waiting processes "
+    "while another one holds the lock"
 )
 
 

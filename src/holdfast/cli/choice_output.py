@@ -56,7 +56,7 @@ def show_answers(flags: dict[str, str]) -> None:
 def choice_as_dict(
     choice: RankedChoice[C], key: Callable[[C], str], about: Callable[[C], dict[str, Any]]
 ) -> dict[str, Any]:
-    """Convert the result of `holdfast choose` to a dictionary for JSON output. The result ranks
+    """Convert ``choice`` to a dictionary for the JSON output of `holdfast choose`. ``choice`` is a ranking of
     candidates, such as lock backends.
 
     ``key`` is a function that returns a candidate's name. ``about`` is a function that returns more JSON fields for a

@@ -81,7 +81,7 @@ Exit code: 1 if nothing meets all requirements.
 def command() -> None: ...
 
 
-@command.command("lock", help=LOCK, short_help="Recommend an engine for locks, and how to take them.")
+@command.command("lock", help=LOCK, short_help="Recommend a lock backend and lock settings.")
 @as_options(lock_questions.QUESTIONS)
 @click.option(
     "--measure",
@@ -115,11 +115,10 @@ def lock(given: Mapping[str, Any], measure: bool, engine: SecretUrl | None, as_j
 def _measured_locks(
     engine: SecretUrl | None, measured: MeasuredLocks, answers: LockAnswers
 ) -> tuple[MeasuredLocks, LockAnswers]:
-    """Benchmark locks on the backend at the URL ``engine``, for the command `holdfast choose lock`.
+    """Benchmark locks on the backend at the URL ``engine``, for the command `holdfast choose lock --measure`.
 
-    ``measured`` has the benchmark results so far, and ``answers`` the user's answers to the command's questions.
-    Return updated copies of both. The first copy includes the new results. The second notes that the user
-    already runs this backend.
+    Return a copy of ``measured`` with the new results added, and a copy of the user's ``answers`` to the command's
+    questions. A user who gives a URL evidently runs that backend already, so the returned answers say so.
     """
     from ..choose.measure_locks import measure
 
@@ -166,8 +165,8 @@ def deployments_of(url: str) -> tuple[str, ...]:
     "--measure",
     is_flag=True,
     help=(
-        "Benchmark the algorithms now, with your nodes and with keys read from stdin, instead of using the shipped "
-        "results."
+        "Benchmark the consistent-hashing algorithms now, with your nodes and with keys read from stdin. By "
+        "default, the benchmark results that come with holdfast are used."
     ),
 )
 @click.option("--json", "as_json", is_flag=True, help="Print the recommendation as JSON.")

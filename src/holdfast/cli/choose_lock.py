@@ -19,7 +19,7 @@ from ..numbers import duration, number
 from .choice_output import choice_as_dict, show_answers, show_nothing_left, show_reasons, show_refused
 from .output import show_table, show_text
 
-CONTEST = "One key, 8 processes, 1 ms inside"
+BENCHMARK_TABLE_HEADING = "One key, 8 processes, 1 ms inside"
 
 
 def title(one: LockCandidate) -> str:
@@ -98,9 +98,11 @@ def side_by_side(advice: LockAdvice) -> Any:
 def free_after(one: Deployment, ttl_s: float, takeover_s: float) -> str:
     """Return how soon a lock becomes free after its holder has died, as a text such as ``≤ 15 s``.
 
-    The argument ``one`` describes the lock service. Usually the lock becomes free when its lease of ``ttl_s`` seconds
-    expires. Some services can detect the death sooner. That time is shown for SQLite, and for servers whose leases
-    cannot meet the user's limit of ``takeover_s`` seconds.
+    The argument ``one`` describes the lock service. Normally the result is the time until a lease of
+    ``ttl_s`` seconds expires.
+
+    In two cases, the result is the time that the service needs to detect the death. One is SQLite, which always detects
+    it. The other is a server that must have detection turned on to meet the user's limit of ``takeover_s`` seconds.
     """
     if one.death_noticed_s is not None and (not one.servers or one.needs_death_detection(takeover_s)):
         return f"≤ {one.death_noticed_s:g} s"
@@ -129,8 +131,9 @@ def show_modes(mode: RankedChoice[ModeOnDeployment]) -> None:
     queue = found["Queue"]
     others = ", ".join(f"{one.strategy} {one.handovers_per_s:,.0f}" for one in found.values() if one is not queue)
     show_text(
-        f"  not by polling: with {queue.waiters} waiters, the queue handed over the lock {queue.handovers_per_s:,.0f} "
-        f"times a second, {others} (holdfast bench waiting measures this)"
+        f"  polling is not recommended: with {queue.waiters} waiters, the queue handed over the lock "
+        f"{queue.handovers_per_s:,.0f} times a second; other ways of waiting reached: {others} (holdfast "
+        "bench waiting measures this)"
     )
 
 
@@ -138,13 +141,13 @@ def show_others(best: Deployment) -> None:
     """Print benchmark results that compare holdfast's lock with those of other libraries, on the engine that
     `holdfast choose lock` recommends (``best``).
     """
-    table = shipped.table("locks", best.engine, CONTEST)
+    table = shipped.table("locks", best.engine, BENCHMARK_TABLE_HEADING)
     figures: list[str] = []
     for name in table.rows:
         if name == "holdfast" or not name.startswith(("holdfast", "PostgreSQL advisory")):
             handovers, longest_ms = table.figure(name, "hand-overs/s") or 0, table.figure(name, "max ms") or 0
             figures.append(f"{name} {number(handovers)} ({duration(longest_ms / 1e3)})")
-    what = "with 8 processes that hold it for 1 ms each: hand-overs per second (longest wait)"
+    what = "with 8 processes that each hold the lock for 1 ms: hand-overs per second, and the longest wait in brackets"
     show_text(f"\nOther locks on this engine, {what}: {'; '.join(figures)}. See {shipped.source('locks').page}")
 
 

@@ -50,7 +50,7 @@ TLS in front of it, or forward the port by ssh.
         "key-value store. They need the console's access token for this."
     ),
 )
-@click.option("--probe", is_flag=True, help="Acquire a free lock each second, and show how long that takes.")
+@click.option("--probe", is_flag=True, help="Acquire a test lock each second, and show how long that takes.")
 @click.option("--browser/--no-browser", default=True, help="Open the page in a browser, if this machine has a desktop.")
 @looking_options
 def command(

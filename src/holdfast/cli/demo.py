@@ -114,9 +114,10 @@ def print_report(report: demo.DemoReport) -> None:
 
 
 def killed_recorded(report: demo.DemoReport) -> int:
-    """Return how many files were finished by the worker that the demo killed.
+    """Return how many files one worker had finished when `holdfast demo` killed it. The demo runs a batch job in which
+    several workers process files.
 
-    That worker could not report its count. So take the total number of finished files, and subtract the
+    The killed worker could not report its count. So this is the total of finished files, minus the
     counts of the other workers.
     """
     others: list[dict[str, Any]] = [one for number, one in report.workers.items() if number != demo.KILLED]

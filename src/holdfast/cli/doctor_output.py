@@ -51,7 +51,7 @@ def measured(report: DoctorReport) -> list[str]:
     lines: list[str] = []
     for label, samples in (
         ("round trip", trips(report.facts)),
-        ("two calls like those of a lock", pairs(report.facts)),
+        ("a simulated lock acquire and release", pairs(report.facts)),
     ):
         if samples:
             half, most = (duration(percentile(samples, share)) for share in (0.5, 0.99))
@@ -64,7 +64,10 @@ def measured(report: DoctorReport) -> list[str]:
                 f"measured: the clock of {node.where} is {duration(abs(offset_s))} {direction} this machine's, "
                 f"± {duration(within_s)}"
             )
-    lines.append(f"suggested: ttl_s={report.suggestion.ttl_s:g}, since the minimum is {report.suggestion.in_words()}")
+    lines.append(
+        f"suggested: ttl_s={report.suggestion.ttl_s:g}, since the minimum lease length that leaves time for "
+        f"renewals is {report.suggestion.in_words()}"
+    )
     return lines
 
 
@@ -98,8 +101,10 @@ def trips(facts: EngineFacts) -> list[float]:
 
 
 def pairs(facts: EngineFacts) -> list[float]:
-    """Return samples of how long it takes to acquire and release a lock, in seconds, as estimated by
-    ``holdfast doctor``. The samples of all servers are combined in one list.
+    """Return the measured durations, in seconds, of pairs of requests that simulate acquiring and releasing a lock.
+
+    ``facts`` is what ``holdfast doctor`` found out about the servers. The measurements of all
+    servers are combined in one list.
     """
     return [took_s for node in facts.nodes for took_s in node.pairs_s]
 

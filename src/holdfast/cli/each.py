@@ -40,10 +40,14 @@ from .streams import has_input
 from .verbs import Verb
 
 WAIT_S = 60.0
-"""How long a process without items and without a terminal waits for one that brings some."""
+"""How many seconds ``holdfast each`` waits for another process to add items to an empty job. This default
+applies when stdin is /dev/null.
+"""
 
-OF_PARALLEL = re.compile(r"(?<!\$)\{(?:\.|/|//|/\.)\}|^::::?$")
-"""Words of GNU parallel: parts of an item's name, and the start of a list of items."""
+GNU_PARALLEL_SYNTAX = re.compile(r"(?<!\$)\{(?:\.|/|//|/\.)\}|^::::?$")
+"""Matches GNU parallel syntax in a user's command, such as the placeholder ``{.}`` or the separator ``:::``. holdfast
+does not support that syntax, and warns about it.
+"""
 
 HELP = """\
 Run CMD once for each line of input. All processes that run the same JOB share the work.
@@ -181,16 +185,15 @@ def only_looks(options: Options) -> bool:
     type=DURATION,
     metavar="TIME",
     help=(
-        "If the job has no items yet, wait up to TIME for another process to add some.  [default: 0 if this "
-        "process reads items from a pipe or file; otherwise forever at a terminal, and 1m with stdin from "
-        "/dev/null]"
+        "If the job has no items yet, wait up to TIME for another process to add some. The default depends "
+        "on this process's input: no wait for a pipe or file, no limit for a terminal, and 1m for /dev/null."
     ),
 )
 @click.option("--dry-run", is_flag=True, help="Print the commands that are left to run, and run none of them.")
 @click.option(
     "--keep-order",
     is_flag=True,
-    help="Print the output of CMD, or the --results, in the order of the input.",
+    help="Print the output of CMD in the order of the input. This also applies to the lines that --results prints.",
 )
 @click.option(
     "--ungroup",
@@ -251,7 +254,7 @@ def command(
     if keep_order and batch > 1 and not (collect or results):
         raise Misuse(
             "--keep-order cannot order the output of batches, because a batch mixes items from all over the "
-            "input: leave --batch out, or add --results, which records the output item by item"
+            "input: leave --batch out, or add --results to get one line per item, which --keep-order can sort"
         )
     # Log errors only, because an outage of the server would otherwise log a warning for each of
     # the job's many partitions.
@@ -304,9 +307,11 @@ def warn_of_parallel(cmd: tuple[str, ...]) -> None:
     """Warn the user if the command ``cmd`` contains GNU parallel syntax such as ``{.}``, which
     holdfast passes on unchanged.
     """
-    if found := next(filter(None, map(OF_PARALLEL.search, cmd)), None):
+    if found := next(filter(None, map(GNU_PARALLEL_SYNTAX.search, cmd)), None):
         hint = (
-            "give the items on stdin" if ":" in found[0] else """let a shell cut names: sh -c 'f={}; echo "${f%.*}"'"""
+            "give the items on stdin"
+            if ":" in found[0]
+            else """to remove a file's extension, for example, use a shell: sh -c 'f={}; echo "${f%.*}"'"""
         )
         say(
             f"{found[0]} is GNU parallel syntax, which holdfast does not support and passes to your command "
@@ -319,8 +324,8 @@ def choose_printer(
 ) -> OutputPrinter | None:
     """Return the printer that collects and prints the output of the commands that ``holdfast each`` runs.
 
-    Return None if the commands can write directly to stdout and stderr: with ``--ungroup`` or a single worker, unless
-    ``--keep-order`` is given.
+    ``--keep-order`` always needs a printer. Otherwise, return None for ``--ungroup`` or a single worker: the commands
+    then write directly to stdout and stderr.
     """
     if not keep_order and (ungroup or workers == 1):
         return None
@@ -339,17 +344,18 @@ def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:
     engine = records.client.session.engine
     if isinstance(engine, SqliteEngine):
         compact(engine.path)
-    say(f"{records.job}: deleted, with {count(items, 'item')}")
+    say(f"{records.job}: deleted the job and its {count(items, 'item')}")
 
 
 def read_input(source: IO[bytes] | None, null: bool) -> tuple[JobInput, float]:
     """Start reading a batch job's items from the file ``source``, or from stdin if it is None. With ``null``, items
     are separated by NUL bytes.
 
-    If stdin is a terminal, closed or /dev/null, there is nothing to read. This process then only helps with items that
-    other processes add to the job.
+    Return the items and the default for ``--wait``: how many seconds to wait for other
+    processes to add items to the job.
 
-    Return the items and a timeout. The timeout says how many seconds to wait for other processes to add items.
+    That time is 0 if there is input to read. If stdin is a terminal or closed, there are no items and the time is
+    infinite. For /dev/null, there are no items and the time is `WAIT_S`.
     """
     if source is not None:
         return start_reading(source, say, null=null), 0.0

@@ -56,13 +56,13 @@ def described(seen: JobProgress, per_s: float | None) -> str:
 def print_summary(summary: JobSummary) -> None:
     """Print the summary of a batch job. It goes to stderr, because stdout carries the output of the job's command."""
     if summary.status == "nothing to do":
-        say(f"{summary.job}: nothing to do: the job has no items, and the input has none")
+        say(f"{summary.job}: nothing to do: the input is empty, and no other process has added items to the job")
         return
     if summary.status == "finished before" and summary.why:
         say(f"{summary.job}: {summary.why}")
     outcomes = {
-        "stopped": "stopped, since an item of another process failed",
-        "failed": f"stopped, since {'an item failed' if summary.failures else 'the output of a batch is unknown'}",
+        "stopped": "stopped, since an item failed in another process that runs this job",
+        "failed": f"stopped, since {'an item failed' if summary.failures else 'the output of a command was lost'}",
     }
     rate = f", {summary.items_per_s:,.0f} items/s" if summary.items_per_s >= 1 else ""
     say(f"{summary.job}: {outcomes.get(summary.status, summary.status)} ({summary.seconds:.1f} s{rate})")
@@ -80,7 +80,8 @@ def print_summary(summary: JobSummary) -> None:
         click.echo(f"  failed: {printable(shown(failure))}", err=True)
     if summary.failed > len(summary.failures):
         click.echo(
-            f"  … and {summary.failed - len(summary.failures)} more failed items; run with --dead to print them all",
+            f"  … and {summary.failed - len(summary.failures)} more failed items; run with --dead to print "
+            "them all (the dead-letter list)",
             err=True,
         )
     if summary.dead and summary.failed:
@@ -88,12 +89,14 @@ def print_summary(summary: JobSummary) -> None:
     if summary.dead > summary.failed:
         unlisted = count(summary.dead - summary.failed, "item that failed before is", "items that failed before are")
         click.echo(
-            f"  {unlisted} not in the input any more, and not counted as failed in this run of the job", err=True
+            f"  note on earlier runs of this job: {unlisted} not in the input any more, and not counted as "
+            "failed in this run",
+            err=True,
         )
     if summary.cut:
         click.echo(
-            f"  {count(summary.cut, 'output was', 'outputs were')} cut at 4 KiB; run with --results to see for "
-            "which items",
+            f"  {count(summary.cut, 'output was', 'outputs were')} cut at 4 KiB; run with --results to see "
+            "which items are affected",
             err=True,
         )
 
@@ -107,8 +110,9 @@ def shown(failure: dict[str, Any]) -> str:
 
 
 def print_records(records: Iterator[dict[str, Any]], order: JobInput | None = None) -> None:
-    """Print a job's records as JSON, one on each line. If the job's input is given as ``order``, print them
-    in the order of that input.
+    """Print one line of JSON for each of the ``records``. A record describes a finished or failed item of a batch job.
+
+    To sort the lines like the job's input, pass that input as ``order``.
     """
     if order is None:
         for one in records:

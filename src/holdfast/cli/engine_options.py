@@ -17,16 +17,16 @@ from .output import say
 from .parameters import DURATION, URL
 
 ENGINE_HELP = (
-    "Use this engine: redis://host, sqlite:///path, …; file:PATH or env:NAME if a file or variable has its URL.  "
-    "[default: HOLDFAST_URL, or a file on this machine]"
+    "The URL of the lock backend, such as redis://host or sqlite:///path. Write file:PATH or env:NAME to "
+    "read the URL from a file or an environment variable.  [default: HOLDFAST_URL, or a local SQLite file]"
 )
 NAMESPACE_HELP = (
-    "Use only names in this namespace, so that applications can share an engine.  "
-    "[default: HOLDFAST_NAMESPACE, or none]"
+    "Keep locks and jobs in this namespace, apart from other applications on the same backend.  [default: "
+    "HOLDFAST_NAMESPACE, or none]"
 )
 TTL_HELP = (
-    "Let others take over if this process has not renewed its lease for TIME (90, 90s, 5m).  "
-    "[default: 15s, or the engine's session timeout]"
+    "Let others take over if this process has not renewed its lease for TIME, such as 90, 90s or 5m.  "
+    "[default: 15s; on ZooKeeper, the session timeout]"
 )
 
 
@@ -43,11 +43,11 @@ def engine_options(
     The command receives the connected client as its argument ``client``. The client is closed when the command returns.
     The backend's URL is printed first, except with ``--quiet``.
 
-    ``only_looks`` is a function that takes the parsed options, and returns whether the command only reads. If so, a
-    missing SQLite file is not created.
+    The keyword argument ``only_looks`` is a function that takes the parsed options, and returns whether the command
+    only reads. If so, a missing SQLite file is not created.
 
-    Some commands let the user list the servers of a key-value store directly, and receive that list as ``map``. They
-    then need no backend, and ``client`` is None.
+    No backend is needed if the user lists a key-value store's servers with ``--node``. The command
+    then gets ``client=None``.
     """
 
     @click.option("--engine", type=URL, help=ENGINE_HELP)

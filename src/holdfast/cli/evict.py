@@ -29,7 +29,9 @@ Exit code: 1 if nobody holds the lock.
 """
 
 KINDS = ("lock", "shared", "rwlock", "semaphore", "election", "group", "partition")
-"""The usual kinds, with which `holdfast status` and `holdfast watch` begin an address such as ``election:nightly``."""
+"""The usual kinds of objects that a holder can be evicted from. `holdfast status` and `holdfast watch` show the kind
+before the name, as in ``election:nightly``.
+"""
 
 
 @click.command("evict", cls=Verb, help=HELP)
@@ -59,9 +61,9 @@ KINDS = ("lock", "shared", "rwlock", "semaphore", "election", "group", "partitio
 def command(client: Client, name: str, kind: str, token: int | None, include_waiting: bool) -> None:
     chosen = find_claims(client, kind, name, token=token, include_waiting=include_waiting)
     if kind == "lock" and client.capabilities.weighted and not (token and chosen):
-        # `holdfast run` uses two locks: lock:NAME for exclusive runs, and shared:NAME for runs with --shared or -n. An
-        # exclusive run takes lock:NAME, and then waits until shared:NAME is free. So if shared:NAME has holders, they
-        # are the ones that block everybody, and the ones to evict.
+        # A name can have two locks behind it. `holdfast run --shared` holds shared:NAME, and so does the semaphore
+        # mode, -n. An exclusive run takes lock:NAME, and then waits until shared:NAME is free. So look for processes to
+        # evict in shared:NAME first: its holders are the ones that block everybody.
         sharing = find_claims(client, "shared", name, token=token, include_waiting=include_waiting)
         chosen = sharing + chosen if include_waiting else sharing or chosen
     if not chosen:

@@ -36,6 +36,8 @@ def clock(at: float, *, date: bool = False, millis: bool = False) -> str:
 
 
 def short(payload: bytes, most: int = 40) -> str:
-    """Return the first ``most`` characters of a payload as one line of text."""
+    """Decode a user's binary data ``payload`` for display, and shorten it to ``most`` characters. Line breaks and other
+    unprintable characters are replaced.
+    """
     text = printable(payload[: 4 * most].decode(errors="replace"))
     return text if len(text) <= most else text[: most - 1] + "\N{HORIZONTAL ELLIPSIS}"

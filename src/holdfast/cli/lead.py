@@ -56,7 +56,13 @@ with --once the one of CMD.
     ),
 )
 @click.option(
-    "--ready-timeout", type=DURATION, metavar="TIME", help="Restart CMD if it does not report READY=1 within TIME."
+    "--ready-timeout",
+    type=DURATION,
+    metavar="TIME",
+    help=(
+        "Restart CMD if it does not report READY=1 within TIME. CMD reports this as it would to systemd "
+        "(sd_notify), or by writing that line to the file descriptor HOLDFAST_READY_FD."
+    ),
 )
 @click.option(
     "--watchdog",
@@ -117,7 +123,12 @@ with --once the one of CMD.
     ),
 )
 @click.option(
-    "--once", is_flag=True, help="Exit with CMD's exit code when CMD ends. Another machine then becomes the leader."
+    "--once",
+    is_flag=True,
+    help=(
+        "When CMD ends, exit with its exit code and let another machine become the leader. By default, CMD is "
+        "restarted."
+    ),
 )
 @engine_options
 def command(

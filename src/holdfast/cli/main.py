@@ -21,22 +21,22 @@ from .verbs import VerbGroup
 VERBS = {
     "run": "Run a command while holding a lock.",
     "lead": "Keep a command running on exactly one machine.",
-    "handover": "Let another machine lead, without running its command twice.",
-    "probe": "Check a running `holdfast lead`, for the probes of a container.",
-    "each": "Run a command for each line of input, shared among machines.",
+    "handover": "Move the command of `holdfast lead` to another machine, with no overlap.",
+    "probe": "Check the health of `holdfast lead`, as a container's liveness probe.",
+    "each": "Run a command for each line of input; machines can share the work.",
     "place": "Show on which node each key is placed.",
-    "plan": "Show what moves when the nodes change.",
+    "plan": "Show which keys move when servers are added or removed.",
     "status": "Show leaders, members, partitions, locks and the last failovers.",
     "watch": "Show the status live in the terminal.",
     "console": "Show the status live in the browser.",
     "evict": "Take a lock away from a process that hangs.",
-    "doctor": "Find settings of an engine that are unsafe for locks.",
-    "demo": "Show how a job survives a killed worker and a paused one.",
-    "bench": "Measure the ways of waiting for a lock.",
-    "choose": "Recommend a lock or a placement of keys.",
-    "storm": "Test an engine and its clients under faults.",
+    "doctor": "Find server settings that are unsafe for locks.",
+    "demo": "Run a sample job that survives workers being killed and paused.",
+    "bench": "Compare the speed of queueing and polling for a lock.",
+    "choose": "Recommend a lock backend or a consistent-hashing algorithm.",
+    "storm": "Run fault-injection tests on a lock backend and its clients.",
     "store": "Create, change and repair a store of data on many nodes.",
-    "completion": "Print a script that completes verbs and options in your shell.",
+    "completion": "Print a shell script for tab completion of commands and options.",
 }
 
 SYNONYMS = {
@@ -55,7 +55,9 @@ SYNONYMS = {
     "choose": "recommend advise",
     "store": "data kv cluster",
 }
-"""For each verb, the names that other tools have for it."""
+"""For each subcommand, other words that a user might type for it, such as "unlock" for "evict". They are used to
+suggest the right subcommand.
+"""
 
 HELP = """\
 Locks and shared work for services on one or many machines.

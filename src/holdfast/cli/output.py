@@ -22,19 +22,24 @@ UNSAFE = 78
 
 EXIT_CODES = (
     (0, "success"),
-    (1, "the result is not good: an item of each failed, a check of demo failed, evict found no holder"),
-    (2, "the command line is wrong, or the engine does not support this"),
+    (1, "`holdfast each` had a failed item, `holdfast demo` failed a check, or `holdfast evict` found no holder"),
+    (2, "the command line is wrong, or it asks for a feature that the backend lacks"),
     (UNAVAILABLE, "the engine cannot be reached"),
-    (NOT_ACQUIRED, "run: no lock within --timeout; handover: no other leader; store: another process is changing it"),
-    (LEASE_LOST, "run: the lease was lost, and CMD was stopped"),
-    (UNSAFE, "doctor: a setting is unsafe (with --strict also: risky, or could not be read)"),
+    (
+        NOT_ACQUIRED,
+        ("`holdfast run` timed out, `holdfast handover` found no new leader, or another process is changing the store"),
+    ),
+    (LEASE_LOST, "`holdfast run` lost its lease, and CMD was stopped"),
+    (UNSAFE, "`holdfast doctor` found an unsafe setting; with --strict, risky and unreadable settings count too"),
     (126, "CMD cannot be executed"),
     (127, "CMD was not found"),
-    (130, "interrupted by Ctrl-C; after other signals 128 + the number of the signal"),
+    (130, "interrupted by Ctrl-C; for other signals, the code is 128 + the number of the signal"),
 )
 
 TEXT_WIDTH = 110
-"""The width of texts on a wide terminal, where longer lines would be hard to read."""
+"""The maximum line length of wrapped output, in characters. Longer lines would be hard to
+read, even on a wide terminal.
+"""
 
 
 def exit_code(error: HoldfastError) -> int:

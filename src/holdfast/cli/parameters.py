@@ -176,4 +176,6 @@ class FileName(ParamType[str]):
 FILE = FileName()
 
 CMD = FileName()
-"""The type of the words of CMD, a command that a verb such as ``run`` starts."""
+"""The click parameter type for a program and its arguments, such as ``./backup.sh --full`` in
+``holdfast run NAME -- ./backup.sh --full``.
+"""

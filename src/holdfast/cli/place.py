@@ -63,8 +63,8 @@ With --json, each line of the output is {"key": …, "nodes": […]}, and the su
     type=FILE,
     metavar="FILE|a,b,c",
     help=(
-        "The nodes to place the keys from stdin on: a comma-separated list of names, or a file that lists them. "
-        "This option can be given more than once."
+        "Distribute the keys from stdin over these nodes. Give a comma-separated list of names, or a file "
+        "that lists them. This option can be given more than once."
     ),
 )
 @placement_options
@@ -101,7 +101,7 @@ def command(
     if unknown := down - placement.nodes.keys():
         raise Misuse(f"--exclude: there is no node {min(unknown)!r}")
     if len(down) == len(placement):
-        raise Misuse("--exclude names all nodes: leave at least one")
+        raise Misuse("--exclude would exclude all nodes: at least one node must remain to store the keys")
     if replicas > len(placement) - len(down):
         raise Misuse(
             f"--replicas {replicas} is more than the number of available nodes ({len(placement) - len(down)}): "
@@ -145,7 +145,9 @@ def command(
 
 
 Columns = list[list[str]]
-"""The nodes of many keys. The first list has the first node of each key, the second list the second node of each."""
+"""The nodes that store a list of keys, as one list per replica. ``columns[r][k]`` is the node that has
+replica ``r`` of key ``k``.
+"""
 
 
 def nodes_finder(placement: Placement, replicas: int, down: frozenset[str]) -> Callable[[list[bytes]], Columns]:
@@ -185,7 +187,9 @@ def writer(placement: Placement) -> Callable[[list[bytes], Columns], None]:
 
 
 def write_json(keys: list[bytes], found: Columns) -> None:
-    """Print one line for each key: a JSON object with the key and its nodes."""
+    """Print one line of JSON for each key, with the key and the nodes that store it. ``found[r][k]`` is the node that
+    has replica ``r`` of ``keys[k]``.
+    """
     rows: Iterator[tuple[str, ...]] = zip(*found, strict=True)
     texts = [
         json.dumps({"key": key.decode(errors="surrogateescape"), "nodes": names}) + "\n"
@@ -252,9 +256,11 @@ def print_summary(placement: Placement, shares: Balance, keys: int, counts: Coun
 
 
 def in_words(placement: Placement, shares: Balance, keys: int) -> str:
-    """Return a one-line summary of how evenly keys are spread over the nodes.
+    """Return a one-line summary of how evenly keys are spread over the nodes. It names the hashing
+    algorithm and the busiest node.
 
-    It names the hashing algorithm, says whether each node's share was computed or measured, and names the busiest node.
+    It also says which keys were considered: all possible keys, a random sample, or the user's own. ``keys``
+    is how many the user gave.
     """
     of = {
         "exact": "computed exactly for all possible keys",
@@ -264,6 +270,7 @@ def in_words(placement: Placement, shares: Balance, keys: int) -> str:
     busiest = shares.loads[shares.busiest]
     copies = "" if shares.copies == 1 else f", {shares.copies} copies each"
     return (
-        f"{placement.algorithm}, {len(placement)} nodes, {placement.hash}: shares {of[shares.source]}{copies}; "
-        f"the busiest node, {printable(shares.busiest)}, has {busiest.excess:.2f} times its fair share"
+        f"{placement.algorithm}, {len(placement)} nodes, {placement.hash}: each node's share "
+        f"{of[shares.source]}{copies}; the busiest node, {printable(shares.busiest)}, has "
+        f"{busiest.excess:.2f} times its fair share"
     )

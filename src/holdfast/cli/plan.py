@@ -108,7 +108,7 @@ def command(
                     "possible keys would move to another node"
                 )
                 return
-            say("there are no keys on stdin, so the plan is for all possible keys")
+            say("there are no keys on stdin, so the output shows which share of all possible keys would move")
         plan = old.plan(new, replicas=replicas)
     elif as_json or svg or summary:
         plan = old.plan(new, keys=counting(map(as_text, keys), old, new, replicas, counts), replicas=replicas)
@@ -148,10 +148,10 @@ def as_text(key: bytes) -> Key:
 def counting(
     keys: Iterable[Key], old: Placement, new: Placement, replicas: int, counts: tuple[Counter[str], Counter[str]]
 ) -> Iterator[Key]:
-    """Yield ``keys`` unchanged, while counting how many of them each node stores before and after a change of nodes.
+    """Yield ``keys`` unchanged, and count the keys per node on the way.
 
-    ``old`` and ``new`` are the mappings of keys to nodes before and after the change, and each key has ``replicas``
-    copies. ``counts`` has two counters, for ``old`` and for ``new``, which are updated in place.
+    ``old`` and ``new`` are two mappings of keys to nodes, such as hash rings. The counts for ``old`` are added to
+    ``counts[0]``, and those for ``new`` to ``counts[1]``. Each key counts on ``replicas`` nodes.
     """
     keys = iter(keys)
     while chunk := list(islice(keys, CHUNK)):

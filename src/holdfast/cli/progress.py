@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 @contextlib.contextmanager
 def progress_bar(description: str, total: int | None = None) -> Generator[Progress | None]:
-    """Show a progress bar with a single task inside the ``with`` block, and yield it.
+    """Show a progress bar during a ``with`` block, and yield the `rich.progress.Progress` object that controls it.
 
     Yield None if stderr is not a terminal, or is one that cannot overwrite a line.
     """

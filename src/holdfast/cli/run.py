@@ -48,7 +48,12 @@ class HoldersType(ParamType[int]):
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
         if not (str(value).isdecimal() and 1 <= int(value) <= MOST_HOLDERS):
             hint = "to give up at once, as flock -n does, use --timeout 0"
-            self.fail(f"{value!r} is not a number from 1 to {MOST_HOLDERS}; {hint}", param, ctx)
+            self.fail(
+                f"{value!r} is not a number from 1 to {MOST_HOLDERS} (-n is how many processes may hold the lock "
+                f"at once); {hint}",
+                param,
+                ctx,
+            )
         return int(value)
 
 
@@ -131,7 +136,9 @@ def command(
     busy_exit: int,
 ) -> None:
     if shared + exclusive + (holders is not None) > 1:
-        raise Misuse("--shared, --exclusive and -n exclude one another: give only one of them")
+        raise Misuse(
+            "--shared, --exclusive and -n each set how many processes may hold the lock: give only one of them"
+        )
 
     def tell(line: str) -> None:
         if not quiet:

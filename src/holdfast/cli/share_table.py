@@ -14,13 +14,17 @@ from ..placement.plan import Plan
 from .output import console_for_results, printable, show_table
 
 BAR = 24
-"""The width of the longest bar."""
+"""The width, in characters, of the longest bar in a chart of keys per node."""
 
 LEAST_BAR = 6
-"""Where there is less space than this, the bars are left out."""
+"""The minimum width of a table's bar chart, in characters. If the terminal has less room, the table is
+printed without the chart.
+"""
 
 MOST_MOVES = 20
-"""How many pairs of nodes a table shows. --json has all of them."""
+"""The maximum number of rows in the table that shows how many keys move from one node to another. The
+output of --json has no limit.
+"""
 
 GAP = 2
 """The space between two columns."""

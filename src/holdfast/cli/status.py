@@ -127,7 +127,7 @@ def print_overview(view: Overview, pages: Iterable[Sequence[Snapshot]], rows: in
 
 def print_failovers(view: Overview, prefix: str) -> None:
     """Print the recorded failovers, in which an election got a new leader or partitions got new owners. Each is printed
-    with its steps and their times.
+    as a timeline of events, such as when the old leader resigned.
     """
     from .status_output import story
 

@@ -30,7 +30,7 @@ from .tables import fitted, plain_table
 T = TypeVar("T")
 
 ROWS = 20
-"""How many rows a table has, unless --all is given."""
+"""The maximum number of rows in each table of `holdfast status`. The option --all removes the limit."""
 
 WHOLE = frozenset({"since", "lease", "lease ends in", "token", "took", "when"})
 """The columns of times and tokens, which are kept on one line."""
@@ -45,7 +45,9 @@ FAILOVERS = 5
 """How many failovers are shown."""
 
 MANY = 1000
-"""If more locks than this are left out, a text explains how to show only some of them."""
+"""`holdfast status` fetches only some of the locks. If it skips at least this many, it prints a hint on
+how to filter locks by name.
+"""
 
 
 class StatusTables:
@@ -104,8 +106,8 @@ class StatusTables:
         yield from _more(rest, "member")
 
     def partitions(self, sets: Sequence[PartitionsStatus]) -> Iterator[RenderableType]:
-        """Yield a table for each workload in ``sets``. A workload is split into partitions,
-        which several processes share.
+        """Yield a table for each item of ``sets``. An item is a set of partitions: numbered parts of some work
+        that several processes share.
 
         The table shows how many partitions each process owns, and how many it should own.
         """
@@ -129,10 +131,11 @@ class StatusTables:
                     yield indented(Text(place))
 
     def locks(self, locks: Sequence[Snapshot], unseen: LockTotals = NONE) -> Iterator[RenderableType]:
-        """Yield a table of locks with their holders and waiters, and then a sentence about each lock that has waiters.
+        """Yield the status output for ``locks``, as objects that the rich library can print. First comes a table of
+        holders and waiters, then a sentence about each lock that has waiters.
 
-        ``unseen`` counts the further locks, holders and waiters that were not fetched, so that the output can
-        say how many are left out.
+        ``locks`` may be only some of the server's locks. ``unseen`` has three totals for the rest: locks, holders and
+        waiters. The output uses them to say how much is left out.
         """
         table = self._table(*CLAIM, wide=CLAIM_WIDE)
         busiest_first = sorted(locks, key=lambda one: len(one.waiting), reverse=True)
@@ -144,8 +147,8 @@ class StatusTables:
         if unseen.locks >= MANY:
             waiting = unseen.waiting + sum(len(one.waiting) for one in locks)
             yield Text(
-                f"{unseen.locks + len(locks):,} locks in all; {waiting:,} claims wait. The start of a name shows only "
-                "some of them: holdfast status lock:NAME"
+                f"{unseen.locks + len(locks):,} locks in all; {waiting:,} lock requests are waiting. To show "
+                "only some locks, give the start of their names: holdfast status lock:NAME"
             )
         waited_for, _ = self._bounded([one for one in busiest_first if one.waiting])
         yield from (Text(waits(one)) for one in waited_for)
@@ -215,8 +218,10 @@ def _more(rest: int, what: str) -> Iterator[RenderableType]:
 
 
 def lease(member: MemberStatus) -> str:
-    """Return how long a process's lease in a group or election has left, as text such as ``12 s left``. Add ``suspect``
-    if its renewal is overdue.
+    """Return the time left on a process's lease as text, such as ``12 s left``. If the renewal is overdue, the text is
+    like ``3 s left: suspect``.
+
+    ``member`` is a member of a group, or a candidate in an election.
     """
     return f"{span(member.claim.remaining_s)} left{'' if member.health == ALIVE else ': ' + member.health}"
 
@@ -235,7 +240,7 @@ def health(member: MemberStatus) -> str:
 def state(portion: MemberPartitions) -> str:
     """Return the health of a worker process as text for the status table, such as ``alive`` or ``leaving``.
 
-    ``portion`` describes the worker, and the partitions of a shared workload that it owns.
+    ``portion`` is the worker's status, including how many partitions of the work it owns.
     """
     if portion.member is not None:
         return health(portion.member)
@@ -259,11 +264,11 @@ def state_of(one: PartitionsStatus) -> str:
 
 
 def _unsettled(one: PartitionsStatus) -> Iterator[str]:
-    """Yield status lines about those partitions of a shared workload that have no stable owner, such as
-    ``2 partitions without an owner``.
+    """Yield status lines about partitions that have no owner, are changing owner, or were refused by a worker. An
+    example is ``2 partitions without an owner``.
 
-    The argument ``one`` is the status of that workload. The lines also cover partitions that are changing owner, and
-    those that a worker has refused to take ("declined").
+    Partitions are numbered parts of some work that several workers share. The argument ``one`` has the status
+    of all parts of that work.
     """
     for partition, names in one.declined.items():
         yield f"partition {partition} was declined by {printable(', '.join(names))}"
@@ -290,8 +295,8 @@ def _places(places: Sequence[PartitionStatus]) -> Table:
 
 
 def _load(load: float | None) -> str:
-    """Format a workload figure that a process has reported, such as ``12.5`` or ``4,800``. Return an empty
-    string if ``load`` is None.
+    """Format ``load`` for the status table, as in ``12.5`` or ``4,800``. It is a number by which an application reports
+    how busy a worker's partitions are. None gives an empty string.
     """
     if load is None:
         return ""
@@ -313,7 +318,7 @@ def waits(lock: Snapshot) -> str:
         return f"{text}; nobody holds it now"
     oldest = max(holding, key=lambda claim: claim.age_s)
     others = f" and {len(holding) - 1:,} more" if len(holding) > 1 else ""
-    return f"{text}; held by {printable(oldest.owner)}{others}, which came {span(oldest.age_s)} ago"
+    return f"{text}; held by {printable(oldest.owner)}{others}, which asked for the lock {span(oldest.age_s)} ago"
 
 
 def story(failover: Failover) -> Iterator[str]:

@@ -46,7 +46,7 @@ change while the store is in use.
 """
 
 PROGRESS_S = 1.0
-"""How often the progress of a change is printed."""
+"""The seconds between progress messages while a store moves data to its new set of nodes."""
 
 
 @click.group("store", cls=VerbGroup, help=HELP)
@@ -84,11 +84,13 @@ for _verb in store_data.VERBS:
 def create(client: Client, name: str, nodes: Nodes, adopt: bool, **options: int) -> None:
     """Create a replicated key-value store on the given nodes (servers). All nodes must be reachable, and must not have
     data of another store with the same name.
+
+    To register a store that already exists on these nodes, and keep its data, use --adopt.
     """
     StoreAdmin.create(client, name, unique_nodes(nodes), adopt=adopt, **options)
     say(
-        f"{'took over' if adopt else 'created'} the store {name} on {len(nodes)} nodes; its list of nodes is now "
-        "kept in this backend"
+        f"{'took over' if adopt else 'created'} the store {name} on {len(nodes)} nodes; its list of nodes is "
+        "now kept in the lock backend that --engine names"
     )
 
 
@@ -106,7 +108,7 @@ def plan(client: Client, name: str, wanted: dict[str, Any] | None, as_json: bool
     _show_plan(planned)
 
 
-@command.command("apply", short_help="Change the nodes, or continue an interrupted change.")
+@command.command("apply", short_help="Add, remove or reweight a store's nodes, or resume an interrupted change.")
 @click.argument("name")
 @changes
 @click.option(
@@ -145,7 +147,8 @@ def apply(client: Client, name: str, wanted: dict[str, Any] | None, effort: floa
 @click.option("--json", "as_json", is_flag=True, help="Print the status as JSON.")
 @looking_options
 def status(client: Client | None, name: str, map: StoreMap | None, as_json: bool) -> None:
-    """Show the state of each node of a store, and how far a change of its nodes has come.
+    """Show the state of each node of a store. While nodes are being added or removed, also show the
+    progress of moving the data.
 
     The exit code is 1 if a node has a problem.
     """
@@ -173,9 +176,9 @@ def repair(client: Client | None, name: str, map: StoreMap | None, accept_loss: 
     """Compare all copies of a store's data, and update those that are out of date.
 
     Long-running clients do this by themselves every few minutes. If you have only short-lived clients, run this command
-    twice an hour. Otherwise deleted values may come back.
+    twice an hour. Otherwise a node that missed a deletion may bring the deleted value back.
 
-    The exit code is 1 if a node could not be compared.
+    The exit code is 1 if a node was skipped because it is not in service.
     """
     admin = StoreAdmin(client, name, map=map)
     differed = admin.repair(accept_lost=accept_loss)
@@ -186,7 +189,7 @@ def repair(client: Client | None, name: str, map: StoreMap | None, accept_loss: 
         sys.exit(1)
 
 
-@command.command("wait", short_help="Wait until the next node may be restarted.")
+@command.command("wait", short_help="Wait until it is safe to restart one node of a store.")
 @click.argument("name")
 @static_nodes
 @click.option("--timeout", type=DURATION, metavar="TIME", help="Give up after TIME.  [default: no limit]")
@@ -204,12 +207,12 @@ def wait(client: Client | None, name: str, map: StoreMap | None, timeout: float 
             say(f"waiting for {node}: {why}")
 
     if not StoreAdmin(client, name, map=map).wait(timeout, told=tell):
-        say(f"the store {name} is not ready to do without a node: do not stop any of its nodes yet")
+        say(f"the store {name} is not ready to tolerate the loss of a node: do not stop any of its nodes yet")
         sys.exit(1)
     say(f"the store {name} is ready: any single node may be stopped")
 
 
-@command.command("set-url", short_help="Give nodes new URLs, after a server moved or got another password.")
+@command.command("set-url", short_help="Update the URLs of a store's nodes, after a change of address or password.")
 @click.argument("name")
 @click.argument("urls", nargs=-1, required=True, type=NodeUrlType(), metavar="NODE=URL…")
 @static_nodes
@@ -225,14 +228,11 @@ def set_url(client: Client | None, name: str, map: StoreMap | None, urls: tuple[
     new servers, and prints the updated list for you to put into your program.
     """
     if len(dict(urls)) < len(urls):
-        raise Misuse(
-            "a node is given twice in this command to change the URLs of a store's nodes: name each node once, "
-            "with its new URL"
-        )
+        raise Misuse("a node is given twice in the NODE=URL arguments: name each node once, with its new URL")
     changed = StoreAdmin(client, name, map=map).set_urls(dict(urls))
     say(
-        f"changed the URLs of {', '.join(dict(urls))}; before you stop any server, wait until all nodes have "
-        f"their data by running {changed.command('wait')}"
+        f"changed the URLs of {', '.join(dict(urls))}; before you stop any server, run "
+        f"{changed.command('wait')}, which waits until all nodes have their data"
     )
     if map is not None:
         say("replace the store's list of nodes in your code with these names and URLs:")
@@ -267,9 +267,8 @@ def _show_status(found: StoreStatus) -> None:
 
     map = found.map
     show_text(
-        f"{printable(map.name)}: {map.replicas} copies of each key; a write waits for {map.write} nodes, "
-        f"a read for {map.read}; epoch {map.epoch}"
-        f"{'' if map.strict else '; a cache'}"
+        f"{printable(map.name)}: {map.replicas} copies of each key; a write waits for {map.write} nodes, a "
+        f"read for {map.read}; version (epoch) {map.epoch} of the node list{'' if map.strict else '; a cache'}"
     )
     columns = ("node", "where", "weight", "zone", "state", "compared", "restart", "keeps hints for")
     table = plain_table(*columns, numbers=("weight",))
@@ -280,9 +279,15 @@ def _show_status(found: StoreStatus) -> None:
         if node.trouble:
             show_text(printable(f"{node.name}: {node.trouble}"))
     if found.lost:
-        lost = f"{', '.join(found.lost)}: restarted, or lost their data, and too few others have all data to fill them"
+        lost = (
+            f"{', '.join(found.lost)}: these nodes restarted or lost their data, and cannot be restored, because "
+            "too few other nodes have complete copies"
+        )
         show_text(
-            printable(f"{lost}; to go on with what all nodes still have: {map.command('repair', '--accept-loss')}")
+            printable(
+                f"{lost}; to accept the loss and go on with the remaining data, run "
+                f"{map.command('repair', '--accept-loss')}"
+            )
         )
     show_text(found.promise)
     if map.moving:

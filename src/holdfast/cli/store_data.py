@@ -32,7 +32,7 @@ from .store_options import static_nodes
 from .verbs import Verb
 
 WITHIN_S = 30.0
-"""How long one step may take."""
+"""The timeout, in seconds, for each store operation during an export, an import or a listing of keys."""
 
 REDIS = ("redis", "rediss", "valkey", "valkeys", "unix")
 """The schemes of URLs from which data can be imported."""
@@ -64,7 +64,7 @@ def _check_exists(map: StoreMap) -> None:
     nodes = StoreAdmin(None, map.name, map=map).status(passive=True).nodes
     if all(node.state == UNMARKED for node in nodes):
         raise Misuse(
-            f"no store {map.name!r} was found on these nodes: check the store's name. If all nodes were "
+            f"these nodes do not know a store named {map.name!r}: check the store's name. If all nodes were "
             f"restarted, they may have lost their data; check their state with {map.command('status')}"
         )
 
@@ -97,7 +97,9 @@ def _opened(client: Client | None, name: str, map: StoreMap | None) -> Generator
 )
 @_with_store
 def keys(store: ShardedStore, prefix: str, as_json: bool) -> None:
-    """List the keys of a store that begin with PREFIX, one on each line, while the store is in use."""
+    """List the keys of a store that begin with PREFIX, one on each line. Other programs can keep
+    using the store meanwhile.
+    """
     for key in store.scan(prefix):
         click.echo(
             json.dumps(dump.as_text("key", key)) if as_json else printable(key.decode(errors="backslashreplace"))
@@ -184,7 +186,7 @@ def _stream(source: str) -> Generator[BufferedIOBase]:
 def _import_redis(
     store: ShardedStore, url: SecretUrl, prefix: str, *, replace: bool, dry_run: bool, delete: bool
 ) -> bool:
-    """Copy the strings of a Redis server into a store. Return whether all keys were copied."""
+    """Copy all keys of type string from a Redis server into a store. Return whether every key was copied."""
     try:
         from ..store.client.importing import ImportProgress, import_redis
         from ..store.client.redis_source import OWN, RedisSource
@@ -207,7 +209,7 @@ def _import_redis(
     say(_as_text(report.first, dry_run))
     for kind, (count, names) in report.left_out.items():
         say(
-            f"left out of the import: {count:,} keys that are not copied to a store ({kind}): "
+            f"left out of the import: {count:,} keys (type or reason: {kind}): "
             f"{', '.join(map(shown, names))}{', …' if count > len(names) else ''}"
         )
     for place in unread:
@@ -215,20 +217,21 @@ def _import_redis(
     if delete:
         deleted = "would be deleted" if dry_run else "deleted"
         say(
-            f"keys from an earlier import that the source Redis server does not have any more: {report.deleted:,} "
-            f"{deleted} from the store"
+            f"{report.deleted:,} previously imported keys {deleted} from the store, because the source Redis "
+            "server no longer has them"
         )
     if dry_run:
         return report.left_out.keys() <= {OWN}
     if report.last.written:
         say(
-            f"{report.last.written:,} values were still changing on the source Redis server at the end of the "
-            "import: import again when that server gets fewer writes"
+            f"{report.last.written:,} values were imported but may be out of date, because they were still "
+            "changing on the source Redis server: import again when that server gets fewer writes"
         )
     else:
         say(
-            f"checked: all {'' if report.complete else 'other '}keys that were read from the source Redis server "
-            "are in the store"
+            "checked: except for any keys reported as left out, all "
+            f"{'' if report.complete else 'other '}keys that were read from the source Redis server are in "
+            "the store"
         )
     return report.complete
 
@@ -236,7 +239,7 @@ def _import_redis(
 def _as_text(done: Restored, dry_run: bool) -> str:
     parts = [f"{done.written:,} values {'would be written' if dry_run else 'written'}"]
     parts += [f"{done.same:,} were there already"] if done.same else []
-    parts += [f"{done.kept:,} left out, since the store has other values for their keys"] if done.kept else []
+    parts += [f"{done.kept:,} keys left out, since the store already has other values for them"] if done.kept else []
     parts += [f"{done.expired:,} had expired"] if done.expired else []
     return ", ".join(parts)
 

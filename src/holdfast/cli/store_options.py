@@ -54,8 +54,8 @@ def nodes_in_file(path: str) -> Nodes:
     found = describe(path)
     if found.options:
         raise Misuse(
-            f"{path}: a store has no {next(iter(found.options))} setting, so remove that setting from the "
-            "file, which must list only the store's nodes"
+            f"{path}: remove the setting {next(iter(found.options))}; for a key-value store, this file must "
+            "list only the nodes"
         )
     nodes: list[tuple[str, Server]] = []
     for name, (weight, zone) in found.nodes.items():
@@ -137,10 +137,13 @@ def changes(command: Callable[..., Any]) -> Callable[..., Any]:
             type=WeightType(),
             multiple=True,
             metavar="NODE=W",
-            help="Give a node another weight, and so another share of the data.",
+            help="Change a node's weight, which determines its share of the data.",
         ),
         click.option(
-            "--drain", multiple=True, metavar="NODE", help="Move all data away from a node, but keep it in the list."
+            "--drain",
+            multiple=True,
+            metavar="NODE",
+            help="Move all data away from a node, but do not remove the node from the store.",
         ),
         click.option(
             "--remove",
@@ -169,10 +172,13 @@ NODE_HELP = (
     "Read each key from N nodes, and use the newest value.",
 )
 STATIC_NODE_HELP = (
-    "A node of a store that no engine knows. Give all its nodes.",
-    "With --node: how many copies of each key the store keeps.",
-    "With --node: how many nodes have to confirm a write.",
-    "With --node: from how many nodes a key is read.",
+    (
+        "A node (server) of the store; give this option once for every node. Use it if the store's nodes are "
+        "listed in your code, and not saved in a lock backend."
+    ),
+    "Only with --node: the number of copies that the store keeps of each key.",
+    "Only with --node: the number of nodes that must confirm a write.",
+    "Only with --node: the number of nodes that must answer a read.",
 )
 
 

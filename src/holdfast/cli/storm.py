@@ -148,7 +148,9 @@ def _listed(known: dict[str, str]) -> str:
     type=NameList(RIVALS),
     help="Compare holdfast with these other lock libraries, by running the same fault-injection test on each.",
 )
-@click.option("--yes", is_flag=True, help="Test engines on other machines without asking first.")
+@click.option(
+    "--yes", is_flag=True, help="Do not ask for confirmation before testing a backend that runs on another machine."
+)
 def command(
     engines: Sequence[str],
     seconds: float,
@@ -186,7 +188,10 @@ def command(
         for name, target in targets(engines, ttl):
             with target as found:
                 plan = planned(found, workloads, faults, seconds, members, seed)
-                say(f"{found.title}: {members} members, {', '.join(plan.workloads)}; {seconds:g} s, seed {seed}")
+                say(
+                    f"{found.title}: {members} client processes, workloads: {', '.join(plan.workloads)}; "
+                    f"{seconds:g} s, seed {seed}"
+                )
                 place = name if name in SITES else names[len(outcomes)]
                 outcomes.append(run(plan, found, folder / place, check, say))
                 show(outcomes[-1])
@@ -227,7 +232,9 @@ def ask_first(url: str, yes: bool) -> None:
             "there is no terminal to ask on: give --yes to test it anyway"
         )
     click.confirm(
-        f"{shown} is not on this machine. Test it, with names in a namespace of their own?", abort=True, err=True
+        (f"{shown} is not on this machine. Test it anyway? The test keeps its locks and data in a separate namespace."),
+        abort=True,
+        err=True,
     )
 
 
@@ -235,8 +242,8 @@ def ask_first(url: str, yes: bool) -> None:
 def delayed_interrupts() -> Generator[Callable[[], None]]:
     """Delay SIGINT, SIGTERM and SIGHUP, so that a test can repair the faults that it caused.
 
-    Yield a function that raises `Interrupted` if such a signal has arrived. The test calls this function at points
-    where the test can stop. SIGHUP stays ignored if it was, as under ``nohup``.
+    Yield a function that raises `Interrupted` if such a signal has arrived. The test calls this function wherever it
+    can safely stop. If SIGHUP is already ignored, as under ``nohup``, it stays ignored.
     """
     received: list[int] = []
 
@@ -264,10 +271,10 @@ def delayed_interrupts() -> Generator[Callable[[], None]]:
 
 
 def targets(engines: Sequence[str], ttl_s: float) -> Generator[tuple[str, AbstractContextManager[StormTarget]]]:
-    """Yield the name and the settings of each engine to test.
+    """Yield the name and the settings of each lock backend to test.
 
-    An engine that is given by URL runs already. For one that is given by name, such as ``redis``, a new server is
-    started. By default, the embedded engine is tested, and Redis if it is installed.
+    Each item of ``engines`` is the URL of a running server, or a name such as ``redis``. For a name, a new server is
+    started. If ``engines`` is empty, SQLite is tested, and also Redis if it is installed.
     """
     for name in engines or DEFAULT_ENGINES:
         if name not in SITES:
@@ -287,8 +294,8 @@ def planned(
 ) -> StormPlan:
     """Return the settings of a fault-injection test that runs ``members`` processes for ``seconds`` seconds.
 
-    If ``workloads`` or ``faults`` is None, the default ones that are possible on the engine are used. Raises
-    `Unsupported` if an explicitly given workload or fault is not possible on the engine.
+    If ``workloads`` or ``faults`` is None, the defaults are used, without those that the backend ``target`` does not
+    support. If the user explicitly asked for an unsupported one, raise `Unsupported`.
     """
     capabilities = engine_for(target.url).capabilities
     refused = unsupported_workloads(capabilities, workloads or list(WORKLOADS))
@@ -316,7 +323,7 @@ def show(outcome: StormOutcome) -> None:
         promised = [one.verdict for one in outcome.judged if one.workload == name and one.promised]
         bare = [one.verdict for one in outcome.judged if one.workload == name and not one.promised]
         kept = ", ".join(verdict.name for verdict in promised if verdict.ok)
-        click.echo(f"  {name:11} ran with {outcome.acquired[name]:6,} acquisitions; guarantees kept: {kept}")
+        click.echo(f"  {name:11} ran with {outcome.acquired[name]:6,} acquisitions; these guarantees held: {kept}")
         for verdict in promised:
             if not verdict.ok:
                 click.echo(f"    {verdict}")
@@ -326,7 +333,7 @@ def show(outcome: StormOutcome) -> None:
             if verdict.counts:
                 found = ", ".join(f"{count} {kind}" for kind, count in verdict.counts.items())
                 click.echo(
-                    "              for comparison, the same writes to a plain file without fencing tokens had "
-                    f"these errors: {found}"
+                    "              for comparison, a plain file that does not check fencing tokens got the "
+                    f"same writes, and showed these violations: {found}"
                 )
     click.echo(f"  written to {outcome.folder}")

@@ -50,14 +50,16 @@ def has_input() -> bool:
 
 
 def discard_output() -> None:
-    """Discard the output that could not be written. Python would try again at exit, and print a traceback."""
+    """Redirect stdout to /dev/null after a write to it has failed. Otherwise Python would retry the write at
+    exit, and print a traceback.
+    """
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
 class _MessageFile(io.FileIO):
-    """A file for messages, which ignores errors.
+    """A file for holdfast's own messages on stderr. It ignores write errors, such as a full disk.
 
-    A command must run, and a lease must be kept, even if a message about it cannot be written.
+    A message that cannot be printed must not stop holdfast from running the user's program or renewing its lock.
     """
 
     def write(self, data: Any) -> int:
@@ -68,14 +70,13 @@ class _MessageFile(io.FileIO):
 
 
 def _buffered(file: io.FileIO, stream: Any) -> Any:
-    """Return a line-buffered replacement for ``stream``, which is stdout or stderr. It writes to
-    ``file`` with the same encoding.
+    """Return a line-buffered text stream on ``file``, to replace ``stream`` (stdout or stderr). It has the same
+    encoding, or the default one if ``stream`` is None because it was closed.
 
-    The replacement is buffered even if PYTHONUNBUFFERED is set. Without a buffer, Python would silently drop the rest
-    of a write when the disk fills up.
+    The result is buffered even if PYTHONUNBUFFERED is set. On a nearly full disk, a write can succeed only in part.
+    Python's buffer notices that, but an unbuffered stream silently loses the rest.
 
-    ``stream`` is None if it was closed. On Windows, an open ``stream`` is returned unchanged, because consoles
-    there need a special stream.
+    On Windows, an open ``stream`` is returned unchanged, because consoles there need a special stream.
     """
     if os.name != "posix" and stream is not None:
         return stream

@@ -13,7 +13,9 @@ from rich.table import Column, Table
 from rich.text import Text
 
 WORD = re.compile(r"(?<!\d) (?!\d)")
-"""Separates words. A number and its unit are one word."""
+"""Matches a space at which the text of a table cell may wrap. Spaces next to a digit do not match, so that
+"15 ms" stays on one line.
+"""
 
 SHORT_WORD = 12
 """Words up to this length are never broken."""

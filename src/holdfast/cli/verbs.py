@@ -16,7 +16,7 @@ import click
 from .output import say
 from .parameters import CMD
 
-AFTER_CMD = {
+OPTIONS_ALLOWED_AFTER_CMD = {
     "run": "--engine --namespace --ttl --timeout --grace",
     "lead": (
         "--engine --namespace --ttl --grace --on-unsure --ready-timeout --watchdog --restarts --window --sit-out "
@@ -27,7 +27,11 @@ AFTER_CMD = {
         "--retry-dead --again --input --collect --results --dead --json"
     ),
 }
-"""The options that a verb reads even after CMD, with a message. Add none: CMD may have options of the same names."""
+"""For each subcommand, the options that holdfast takes as its own even when they follow the user's program.
+
+For example, in ``holdfast run NAME ./backup --ttl 5``, holdfast takes ``--ttl`` and prints a notice about it. Do not
+extend these lists: the user's program may have options with the same names.
+"""
 
 
 class Verb(click.Command):
@@ -36,8 +40,8 @@ class Verb(click.Command):
     It rejects conflicting values for an option that takes one value.
 
     It also catches ambiguous options. In ``holdfast run NAME ./backup --ttl 5``, no ``--`` marks where the user's
-    command starts, so ``--ttl`` could be meant for either program. Options listed in `AFTER_CMD` go to holdfast, with a
-    printed notice. Any other option in that position is an error.
+    command starts, so ``--ttl`` could be meant for either program. Options listed in `OPTIONS_ALLOWED_AFTER_CMD` go to
+    holdfast, with a printed notice. Any other option in that position is an error.
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -108,14 +112,17 @@ class Verb(click.Command):
         return rest
 
     def _check_cmd(self, ctx: click.Context, words: Sequence[str]) -> None:
-        """Reject or warn about options that could be meant either for holdfast or for the program that it runs.
+        """Check for ambiguous options when the user wrote no ``--`` between holdfast's
+        arguments and the program to run.
 
-        ``words`` is that program with its arguments, such as ``["./backup", "--ttl", "5"]``, and the user wrote no
-        ``--`` before it. Options listed in `AFTER_CMD` go to holdfast, with a printed notice. Any other option in
-        ``words`` raises `click.UsageError`.
+        ``words`` is that program with its arguments, such as ``["./backup", "--ttl", "5"]``. Here ``--ttl`` could be
+        meant for holdfast or for the program.
+
+        Options listed in `OPTIONS_ALLOWED_AFTER_CMD` go to holdfast, with a printed notice. For any other option, raise
+        `click.UsageError` to ask the user which was meant.
         """
         cmd, path = words[0], ctx.command_path
-        known = {"--help", *AFTER_CMD.get(self.name or "", "").split()}
+        known = {"--help", *OPTIONS_ALLOWED_AFTER_CMD.get(self.name or "", "").split()}
         try:
             _, given = self._read(ctx, words[1:], only=known)
         except click.UsageError as wrong:
@@ -127,8 +134,8 @@ class Verb(click.Command):
             ) from None
         if taken := [*map(_names, given), *["--"] * ("--" in words)]:
             say(
-                f"{', '.join(taken)} after {cmd} is treated as an option of '{path}'; if you meant it for your "
-                f"program {cmd}, put '--' before {cmd}"
+                f"{', '.join(taken)} after {cmd} is treated as an option of the command '{path}'; if you "
+                f"meant it for your own program, put '--' before {cmd}"
             )
 
     def _check_hyphens(self, ctx: click.Context, args: Sequence[str]) -> None:
@@ -153,7 +160,7 @@ class VerbGroup(click.Group):
     command_class = Verb
 
     synonyms: ClassVar[Mapping[str, str]] = {}
-    """The name of a subcommand, by each name that other tools have for it."""
+    """Maps a word that a user might type to the subcommand to suggest, such as "unlock" to "evict"."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if not args and self.no_args_is_help and not ctx.resilient_parsing:

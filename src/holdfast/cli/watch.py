@@ -47,7 +47,7 @@ EVENTS = 6
     default="1s",
     show_default=True,
     metavar="TIME",
-    help="Refresh the status at least once every TIME.",
+    help="The longest time between two refreshes of the status.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print each event as a JSON document on one line.")
 @looking_options
@@ -86,9 +86,9 @@ def show(follower: StatusFollower) -> None:
                 while control.exit_code is None and not control.is_suspended:
                     if control.is_resized:
                         control.is_resized = False
-                        # After a terminal resize, redraw the screen without reading the status. Waking up for
-                        # the resize may have swallowed a change notification, so post a new one. The next
-                        # iteration then reads the status.
+                        # A terminal resize only needs a redraw, so the status is not read in this iteration. But the
+                        # last wake-up may also have been for a status change. Post a change notification, so that the
+                        # next iteration does not miss it.
                         follower.mailbox.post(Signal(CHANGED))
                     else:
                         events.extend(drive(follower.look()))
@@ -139,5 +139,5 @@ def heading(follower: StatusFollower) -> Any:
         return Text(f"{at}; q ends", style="dim", no_wrap=True, overflow="ellipsis")
     seen = f"as of {clock(follower.view.at)}; " if follower.view else ""
     lasts = span(follower.now() - follower.out_since)
-    text = f"{seen}the engine cannot be reached for {lasts}, still trying: {printable(follower.trouble)}"
+    text = f"{seen}the backend has been unreachable for {lasts}, still trying: {printable(follower.trouble)}"
     return Text(text, style="bold red", no_wrap=True, overflow="ellipsis")

@@ -36,7 +36,7 @@ from .updates import UpdateHub
 log = get_logger("holdfast.console")
 
 HAND_OVER_S = 60.0
-"""How long to wait until another candidate leads."""
+"""How many seconds the web console waits for a new leader, after asking an election's current leader to step down."""
 
 MOST_BYTES = 1 << 17
 """The largest body of a request."""
@@ -55,14 +55,12 @@ MEDIA_TYPES = {
 class ConsoleSettings:
     """The settings of the web console.
 
-    ``engine`` is the backend's name as the page shows it.
-
-    ``token`` is the access token. A browser must send it in order to change anything, such as to evict a lock's holder.
-    ``closed`` means closed to the public: even viewing the status then requires the token.
-
-    ``names`` are host names under which browsers may open the page. ``stores`` are the names of the
-    key-value stores that the page shows. With ``probe``, the console acquires a lock of its own each second,
-    to measure how long that takes.
+    - ``engine``: the backend's name, as the page shows it.
+    - ``token``: the access token. A browser must send it to change anything, such as to evict a lock's holder.
+    - ``closed``: if true, even viewing the status requires the access token.
+    - ``names``: the host names that are allowed in the console's URL, besides localhost and IP addresses.
+    - ``stores``: the names of the key-value stores that the page shows.
+    - ``probe``: if true, the console acquires a test lock each second, to measure how long that takes.
     """
 
     engine: str
@@ -136,7 +134,7 @@ class Console:
         """Handle an HTTP request to take a lock away from a client, or to remove a waiting
         client from the lock's queue.
 
-        The request body identifies the client by its fencing token.
+        The request body names the lock, and identifies the client by the token that the status shows for it.
         """
         self._check_change(request)
         body = await _read_body(request, kind=str, name=str, token=int)
@@ -155,7 +153,9 @@ class Console:
         return JSONResponse({"owner": owners[0]})
 
     async def hand_over(self, request: Request) -> Response:
-        """Ask the leader of an election to let the next candidate lead. The response names the new leader."""
+        """Handle an HTTP request to replace an election's leader with the next candidate. The JSON
+        response names the new leader.
+        """
         self._check_change(request)
         election = self._client.election((await _read_body(request, name=str))["name"])
         leader = await run_in_threadpool(functools.partial(election.hand_over, timeout_s=HAND_OVER_S))
@@ -216,8 +216,8 @@ def _page_files() -> Iterator[tuple[str, Response]]:
 async def _read_body(request: Request, **fields: type) -> dict[str, Any]:
     """Read the body of an HTTP request as a JSON object, and return it.
 
-    ``fields`` gives the name and type of each expected field, as in ``_read_body(request, name=str, token=int)``. Raise
-    an HTTP error unless the object has exactly those fields, with those types.
+    Pass the type of each expected field by keyword, as in ``_read_body(request, name=str, token=int)``. Raises an HTTP
+    error unless the object has exactly those fields, with those types.
     """
     body = b""
     async for part in request.stream():

@@ -31,24 +31,31 @@ FLEET = ("election", "group", "partitions")
 PART = "partition"
 
 SHARE = 0.01
-"""The share of the time that the engine may spend on requests of the console."""
+"""The web console's budget for polling. Its requests may keep the lock server busy for this fraction of the time."""
 
 PART_SHARE = 0.003
-"""The share for elections, groups and partitions. The locks that pages show get as much, and so do lists of names. What
-is left of `SHARE` is for all other locks."""
+"""The fraction of the lock server's time that the web console may use for each of three polling tasks.
+
+One task reads elections, groups and partitions. Another reads the locks that are visible in a browser. The third lists
+the names of all locks. Polling the remaining locks gets what is left of the console's total budget, `SHARE`.
+"""
 
 EVERY_S, SIGNALLED_S = 1.0, 0.25
-"""The shortest time between two readings: normally, and after a notification that something has changed."""
+"""The minimum seconds between two polls of the lock server. `EVERY_S` applies normally. `SIGNALLED_S` applies when the
+server has reported a change.
+"""
 
 BATCH = 100
-"""How many turnstiles are read at once."""
+"""The maximum number of locks whose status is read in one batch of requests."""
 
 PROBE_TTL_S = 5.0
 REMEMBERED, ENOUGH = 10, 5
-"""How many measured costs of each kind of request are kept, and how many are enough for an estimate."""
+"""The console times its requests to estimate the load on the server. It keeps the last `REMEMBERED` timings for each
+kind of request. It trusts them once it has `ENOUGH`.
+"""
 
 USUAL_S = 40e-6
-"""The estimated cost of a request in seconds while too few were measured."""
+"""The assumed server time per request, in seconds. It is used until enough requests have been timed."""
 
 Publish = Callable[[str, Any], None]
 """A function that sends an update to the open pages. Its arguments are the kind of the update and its data."""
@@ -66,7 +73,8 @@ class StatusCollector:
         self.follower = StatusFollower(session, see=self._gather)
         self._session, self._runtime, self._engine = session, session.runtime, session.engine
         self._publish, self._probe = publish, probe
-        # Maps each address (kind:name) to its lock, election, group or partition, as last listed by the server.
+        # Everything that the server last listed: locks, elections, groups and partitions. The
+        # keys look like "lock:invoice".
         self._turnstiles: dict[str, Turnstile] = {}
         self._parts: dict[str, Snapshot] = {}
         self._seen_at: dict[str, float] = {}
@@ -76,16 +84,16 @@ class StatusCollector:
         self._listed = False
         self._complete = False
         self._took_s: dict[str, deque[float]] = {}  # maps a kind of request to the durations of the last such requests
-        self._requests = 0  # How many requests it last took to poll the status of elections, groups and partitions.
+        self._requests = 0  # the number of requests in the last status poll of elections, groups and partitions
         # Each kind of status data is refreshed on its own schedule. These are the times at
         # which the next reads are due.
         self._fleet_at = self._signalled_at = self._view_at = self._list_at = self._rest_at = 0.0
 
     async def round(self) -> None:
-        """Run one polling cycle of the web console: re-read from the engine those parts of the lock status
-        that are due for a refresh.
+        """Run one polling cycle of the web console. Each kind of status data has its own schedule;
+        fetch the kinds that are due.
 
-        If the engine cannot be reached, the outage is published as a status update, and no error is raised.
+        If the lock server cannot be reached, tell the browsers about the outage, and raise no error.
         """
         if self._runtime.now() >= self._fleet_at:
             await self._read_fleet()
@@ -158,8 +166,8 @@ class StatusCollector:
         The first call reads every partition. Later calls reread only those that are changing owner, and reuse the last
         known status of the others.
 
-        ``lengths`` is an object that remembers the estimated TTL of each lease. ``patience_s`` is the
-        request timeout in seconds.
+        ``lengths`` keeps track of how long each lease seems to last, which helps to spot overdue renewals.
+        ``patience_s`` is the request timeout in seconds.
         """
         began = self._runtime.now()
         await self._session.call(self._engine.ping(), began + patience_s)
@@ -182,19 +190,19 @@ class StatusCollector:
         return replace(view, locks=(), announcing=announcing, read_at=self._runtime.now())
 
     def _moving(self, sets: Iterable[PartitionsStatus]) -> list[Turnstile]:
-        """Return the locks of the partitions that have no owner or are changing owner, so that they can be polled.
+        """Choose the partitions whose owner the console should look up again, and return their locks. A process owns a
+        partition of some shared work by holding its lock.
 
-        Each item of ``sets`` is the status of a workload that is split into partitions. A process owns a partition by
-        holding its lock. At most `BATCH` locks are returned, starting with those that were polled longest ago.
+        ``sets`` has the last known status of each set of partitions. Only partitions that have no owner, or are
+        changing owner, are chosen. At most `BATCH` are returned, starting with those that were looked up longest ago.
         """
         moving = [partition_turnstile(one.name, number) for one in sets for number in unsettled(one)]
         return heapq.nsmallest(BATCH, moving, key=lambda one: self._seen_at.get(one.address, 0.0))
 
     def _publish_fleet(self, view: Overview) -> None:
-        """Send the status snapshot ``view`` to all browsers that show the web console, leaving out the locks.
+        """Send the status of elections, process groups and work partitions to all browsers that show the web console.
 
-        What remains is called the fleet: leader elections, groups of processes, and the
-        partitions of work that they share.
+        The status comes from the snapshot ``view``. The locks in that snapshot are not sent.
         """
         fleet = document(view, everything=True)
         del fleet["locks"]
@@ -251,10 +259,10 @@ class StatusCollector:
             self._fleet_at = self._signalled_at
 
     async def _pages(self) -> dict[str, Turnstile]:
-        """List all locks, elections, groups and partitions on the backend, requesting one page
-        of the list after another.
+        """Fetch the backend's list of all locks, elections, groups and partitions, one page after another.
 
-        Return a dictionary whose keys have the form ``kind:name``.
+        Return a dictionary that maps a name such as ``lock:invoice`` to the `Turnstile` object that
+        identifies it in requests.
         """
         found: dict[str, Turnstile] = {}
         page = await self._session.call(self._engine.page(""))
@@ -289,8 +297,10 @@ class StatusCollector:
         """Read who holds and who waits for each lock in ``turnstiles``, and send the results to the browsers
         that show the web console.
 
-        Locks that stand for the ownership of a partition are only cached here, not sent. Raises `Unavailable` if the
-        backend has not answered by the time ``give_up_at``.
+        holdfast also uses locks internally, to record who owns each partition of some shared work. The results for
+        those locks are cached, but not sent.
+
+        Raises `Unavailable` if the backend has not answered by the time ``give_up_at``.
         """
         until = self._runtime.now() + self._session.patience_s if give_up_at is None else give_up_at
         snapshots = await self._session.call_many([self._engine.look(one) for one in turnstiles], until)
@@ -318,11 +328,13 @@ class StatusCollector:
                 known.pop(address, None)
 
     def _add_cost(self, kind: str, count: int, began: float) -> float:
-        """Record how long ``count`` requests took since the time ``began``, and return an estimate of how many
-        seconds of server time they cost.
+        """Record the duration of ``count`` requests that have just finished, and return how many seconds the
+        server probably spent on them.
 
-        The estimate is ``count`` times the duration of the fastest recent request of the same ``kind``. For example,
-        the kind "list" is for requests that list lock names.
+        ``began`` is when they were sent. ``kind`` is the type of request, such as "list".
+
+        The estimate uses the fastest recent request of that type. Slower ones include delays that
+        are not work for the server.
         """
         now = self._runtime.now()
         took_s = self._took_s.setdefault(kind, deque(maxlen=REMEMBERED))
@@ -331,16 +343,18 @@ class StatusCollector:
         # include delays, such as this machine being busy.
         cost_s = min(*took_s, USUAL_S if len(took_s) < ENOUGH else NEVER_S) * count
         if self._complete:
-            # To limit the load on the server, postpone the next poll of the locks that are not visible in any browser.
+            # To limit the load on the server, postpone polling the locks that no user of the web console is looking at.
             # The more the last requests cost, the longer the delay.
             self._rest_at = max(self._rest_at, began) + cost_s / SHARE
         return cost_s
 
 
 def turnstile_at(address: str) -> Turnstile:
-    """Return a `Turnstile` (the description of a lock's queue) for an address such as ``lock:invoice``.
+    """Turn an address such as ``lock:invoice`` into a `Turnstile`, the object that identifies a lock
+    in requests to the server.
 
-    Its capacity is always 1, which may be wrong, so use it only to read the queue's status.
+    Use the result only to read the lock's status. An address does not say how many holders the lock allows, so 1 is
+    filled in as a placeholder.
     """
     kind, _, name = address.partition(":")
     return Turnstile(kind, name, 1)

@@ -27,11 +27,10 @@ HEADERS = {
 
 
 class RequestGuard:
-    """Middleware that protects the console from requests by other web sites.
+    """Middleware that protects holdfast's web console against requests from other web sites.
 
-    The host in a request has to be an IP address, localhost or one of ``names``. Otherwise a site could let its own
-    name point to this machine, and use the console (DNS rebinding). Requests from the page of another site are refused,
-    too.
+    To prevent DNS rebinding attacks, the Host header must be an IP address, localhost or one of ``names``.
+    Cross-origin requests are refused too.
     """
 
     def __init__(self, app: ASGIApp, names: Collection[str] = ()) -> None:
@@ -60,7 +59,10 @@ class RequestGuard:
         """
         host = headers.get("host", "")
         if not self._is_own_host(host):
-            return "the console answers only requests for IP addresses, localhost and names that --name allows"
+            return (
+                "the console answers only if the host in the URL is an IP address, localhost or a name that "
+                "--name allows"
+            )
         origin = headers.get("origin")
         if (origin is not None or method != "GET") and not _is_page_of(origin or "", host):
             return "the console answers no requests from pages of other sites"

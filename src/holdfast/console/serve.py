@@ -22,10 +22,10 @@ from .app import Console, ConsoleSettings
 
 PORT = 8642
 TOKEN = "HOLDFAST_CONSOLE_TOKEN"
-"""The environment variable that has the token."""
+"""The environment variable that holds the web console's access token."""
 
-LEAST_TOKEN = 16
-"""The least number of characters in a token."""
+MIN_TOKEN_LENGTH = 16
+"""The minimum length of the web console's access token, in characters."""
 
 
 class ListeningSocket(NamedTuple):
@@ -42,20 +42,19 @@ class ListeningSocket(NamedTuple):
 def listen(where: str, settings: ConsoleSettings) -> ListeningSocket:
     """Open the listening socket of the web console at ``where``: [HOST][:PORT], by default 127.0.0.1:8642.
 
-    The environment variable HOLDFAST_CONSOLE_TOKEN sets the access token. If other machines can reach the address, the
-    variable must be set, or `Misuse` is raised. At a loopback address it is optional: without it, a random token is
-    generated if one is needed.
+    Also decide which requests need an access token. The first matching case applies:
 
-    If the variable is set, all requests need the token. They also need it if ``settings.names`` lists
-    public host names, since other machines may then connect through a proxy. Otherwise, only requests
-    that change something need it.
+    - The environment variable HOLDFAST_CONSOLE_TOKEN is set: all requests need that token.
+    - Other machines can reach the address: raise `Misuse`, because the variable is required.
+    - ``settings.names`` lists host names, as for a proxy: all requests need a token, which is generated at random.
+    - Otherwise: only requests that change something need a token, which is generated at random.
     """
     host, port = _parse_address(where)
     token = os.environ.get(TOKEN, "").strip()  # secrets often end with a newline, which no request can contain
-    if token and len(token) < LEAST_TOKEN:
+    if token and len(token) < MIN_TOKEN_LENGTH:
         raise Misuse(
             f"{TOKEN} has {len(token)} characters, but the web console's access token needs at least "
-            f"{LEAST_TOKEN}; generate one with: openssl rand -hex 16"
+            f"{MIN_TOKEN_LENGTH}; generate one with: openssl rand -hex 16"
         )
     is_open = not _is_loopback(host)
     if is_open and not token:

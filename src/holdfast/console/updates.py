@@ -19,13 +19,17 @@ from ..sync import Client
 from .collector import StatusCollector
 
 LINGER_S = 10.0
-"""How long the status is read after the last page was closed, so that a reloaded page is complete at once."""
+"""How many seconds the web console keeps polling after its last browser tab has closed. If the user was only reloading
+the tab, the full status is then ready at once.
+"""
 
 SAMPLES, EVENTS = 900, 100
-"""How many points of the charts and how many events are kept for new pages."""
+"""How many chart points and events the web console keeps, to show recent history in a newly opened browser tab."""
 
-MOST_BEHIND = 1000
-"""How many messages may wait for a page. A slower page is disconnected; it connects again and gets everything."""
+MAX_UNSENT_UPDATES = 1000
+"""The maximum number of unsent updates for one browser tab of the web console. A tab that falls further behind is
+disconnected. It then reconnects and receives the full status.
+"""
 
 
 class OpenPage:
@@ -47,7 +51,7 @@ class UpdateHub:
     def __init__(self, client: Client, *, probe: bool = False) -> None:
         self.pages: dict[str, OpenPage] = {}
         self.active = threading.Event()
-        """Set while a page is open, and for `LINGER_S` seconds after that."""
+        """Set while any browser tab shows the web console, and for `LINGER_S` seconds after the last tab closes."""
         self._client, self._probe = client, probe
         self._loop = asyncio.get_running_loop()
         self._collector: StatusCollector | None = None
@@ -161,7 +165,7 @@ class UpdateHub:
         # between could miss the event.
         change()
         for name, page in [*self.pages.items()]:
-            if page.messages.qsize() < MOST_BEHIND:
+            if page.messages.qsize() < MAX_UNSENT_UPDATES:
                 page.messages.put_nowait(text)
             else:
                 page.messages.put_nowait(None)

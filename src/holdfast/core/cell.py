@@ -46,7 +46,8 @@ def check_cell(engine: Capabilities, name: str) -> str:
 
 
 def entry(key: str, value: bytes, create: bool) -> Change:
-    """Build a request to store ``value`` under ``key`` in a cell, a lock-protected record on the server.
+    """Return a `Change` that stores ``value`` under ``key``. Pass it to `put` to apply it to a cell, which is a small
+    lock-protected dict on the server.
 
     If ``create`` is true, the value is stored only if the key does not exist yet.
     """
@@ -57,16 +58,19 @@ def entry(key: str, value: bytes, create: bool) -> Change:
 
 
 async def open_cell(session: Session, cell: str, claim_state: ClaimState, give_up_at: float = NEVER_S) -> CellOpening:
-    """Open a cell (a stored value guarded by a lock): read it, and let only this lease write it from now on.
+    """Get write access to ``cell``, a lock-protected value, and read it. Earlier holders of the lock
+    can no longer write to it.
 
-    ``claim_state`` is the lease. Raises `StaleToken` if a newer lease has already opened the cell, `LeaseLost` if this
-    lease has ended, and `Misuse` if the lease is not exclusive or the cell belongs to another lock.
+    ``claim_state`` tracks the caller's lease on that lock.
+
+    Raises `StaleToken` if a later holder already has write access, and `LeaseLost` if the caller's lease has ended.
+    Raises `Misuse` if the lease is not exclusive, or if a different lock protects the value.
     """
     if claim_state.claim.weight < claim_state.turnstile.capacity:
         raise Misuse(
-            "a cell (a lock-protected value) can only be opened under an exclusive lease, but this lease "
-            f"holds only {claim_state.claim.weight} of {claim_state.turnstile.capacity} permits of "
-            f"{claim_state.turnstile.address}; use a lock to protect the cell, not a semaphore or a read lock"
+            "writing to a stored value (cell) needs an exclusive lease: use a lock, not a semaphore or a "
+            f"read lock; this lease holds only {claim_state.claim.weight} of {claim_state.turnstile.capacity} "
+            f"permits of {claim_state.turnstile.address}"
         )
     if claim_state.ended:
         raise LeaseLost(lost_message(claim_state))
@@ -75,8 +79,8 @@ async def open_cell(session: Session, cell: str, claim_state: ClaimState, give_u
     reply = await session.call(session.engine.open(cell, fence), give_up_at)
     if reply.foreign:
         raise Misuse(
-            f"the cell {cell!r} belongs to {reply.turnstile}, and only the holder of that lock may write to "
-            f"it: acquire that lock instead of {fence.turnstile}"
+            f"the stored value (cell) {cell!r} is protected by {reply.turnstile}, and only the holder of that "
+            f"lock may write to it: acquire that lock instead of {fence.turnstile}"
         )
     if not reply.accepted:
         raise _stale(cell, fence, reply.token)
@@ -90,13 +94,15 @@ async def put(
     changes: Sequence[Change],
     give_up_at: float = NEVER_S,
 ) -> tuple[bool, ...]:
-    """Write atomically to a cell, a lock-protected record that consists of one main value and a dict of entries.
+    """Write atomically to a cell. A cell is a lock-protected record with one main value and a dict of entries.
 
     ``opening`` is the write handle that `open_cell` returned. ``value`` replaces the main value, unless it is None.
-    ``changes`` set or delete entries. Return one bool per change, which says whether it was applied.
+    ``changes`` set or delete entries. Retries stop at the time ``give_up_at``.
+
+    Return one bool per change, which says whether it had an effect. For example, deleting a missing entry gives False.
 
     Raises `StaleToken` if another client has taken over the cell, and `Unavailable` if nothing was written. Raises
-    `OutcomeUnknown` if the write may or may not have happened. In that case the next call resends the write first, so a
+    `OutcomeUnknown` if the write may or may not have happened. The next call then resends that write first, so a
     delayed copy can never overwrite a later value.
     """
     for data in (value, *(change.value for change in changes)):
@@ -104,7 +110,7 @@ async def put(
             raise Misuse(f"a cell stores bytes, not {type(data).__name__}")
         if data is not None and len(data) > opening.max_value_bytes:
             raise Misuse(
-                f"a value of a cell can have at most {opening.max_value_bytes} bytes on this engine, not "
+                f"a stored value can have at most {opening.max_value_bytes} bytes on this engine, not "
                 f"{len(data)}; write a smaller value"
             )
     for change in changes:
@@ -122,10 +128,12 @@ async def _settle(
     value: bytes | None,
     give_up_at: float = NEVER_S,
 ) -> CellReply:
-    """Send a write request for a lock-protected value (a cell), and return the server's reply.
+    """Send ``request``, which writes ``value`` to a lock-protected record, and return the server's reply.
 
-    On success, the write handle ``opening`` remembers the new ``value`` and its version. Retries stop at the time
-    ``give_up_at``. Raises `StaleToken` if the server refuses the write.
+    ``opening`` is the write handle that the client got by opening the record. On success, it is updated with
+    the new value and version.
+
+    Retries stop at the time ``give_up_at``. Raises `StaleToken` if the server refuses the write.
     """
     # Remember this write as pending. If no reply arrives, its outcome is unknown, and it must be
     # resent before the next write.
@@ -157,19 +165,23 @@ async def _settle(
 async def read(
     session: Session, cell: str, keys: Sequence[str] | None, with_value: bool = True, give_up_at: float = NEVER_S
 ) -> CellSnapshot:
-    """Read a cell, a record on the server that consists of one main value and a dict of entries.
+    """Read the record named ``cell`` through the client's ``session``. Such a record has one main
+    value and a dict of entries.
 
     ``keys`` selects the entries to read, and None selects all. The main value is read only if ``with_value`` is true.
-    Reading needs no lock, and does not disturb the cell's writer.
+    Retries stop at the time ``give_up_at``.
+
+    Reading needs no lock, and does not disturb the record's writer.
     """
     return await session.call(session.engine.read(cell, keys, with_value), give_up_at)
 
 
 async def read_own(session: Session, opening: CellOpening, keys: Sequence[str] | None) -> CellSnapshot:
-    """Read from a lock-protected record (a cell), and check that this client is still its writer.
+    """Read key-value entries from a record that this client has opened for writing. ``opening`` is the handle that
+    `open_cell` returned for it.
 
-    ``opening`` is the write handle that `open_cell` returned. ``keys`` selects which of the record's entries to read,
-    and None selects all. Raises `StaleToken` if someone has opened the cell for writing again since.
+    ``keys`` selects the entries to read, and None selects all. Raises `StaleToken` if the handle is outdated, because
+    someone has opened the record again.
     """
     if opening.pending is not None:
         await _settle(session, opening, *opening.pending)
@@ -181,16 +193,19 @@ async def read_own(session: Session, opening: CellOpening, keys: Sequence[str] |
 
 def _stale(cell: str, fence: Fence, token: int, maybe_written: bool = False) -> StaleToken:
     if token == fence.token:
-        why = f"the cell {cell!r} was opened again under the same lease, so this earlier opening can no longer write"
+        why = (
+            f"this handle can no longer write to the stored value (cell) {cell!r}, which was opened again under "
+            "the same lease; use the handle from the latest open() call"
+        )
     elif token == 0:
         why = f"the cell {cell!r} was deleted; open it again to create it"
     else:
         why = (
-            f"the cell {cell!r} was opened under another lease since, with token {token}; this lease has the token "
-            f"{fence.token}, and writes under this lease are refused"
+            f"writes to the stored value (cell) {cell!r} are refused, because another holder of the lock has "
+            f"taken it over with fencing token {token}; this lease has the token {fence.token}"
         )
     if maybe_written:
-        why += "; the last write may have been done before that, since its reply was lost"
+        why += "; the last write may have been applied anyway, because the reply to an earlier attempt was lost"
     error = StaleToken(why)
     error.maybe_written = maybe_written
     return error

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 KEPT = 20
-"""How many of the last changes a history has."""
+"""How many recent failovers are kept in the history of an election or of a set of partitions."""
 
 
 class ChangeStep(NamedTuple):
@@ -39,7 +39,9 @@ class FailoverChange(NamedTuple):
 
 
 def dump(changes: Sequence[FailoverChange]) -> list[Any]:
-    """Convert a list of failovers to nested lists that can be stored as JSON. Only the last 20 are included."""
+    """Convert the last 20 items of ``changes`` to nested lists that can be stored as JSON. Each item is a change of an
+    election's leader, or of the owners of partitions.
+    """
     return [
         [one.what, one.why, one.by, [[step.what, round(step.at, 3)] for step in one.steps]] for one in changes[-KEPT:]
     ]

@@ -15,8 +15,11 @@ from ..runtime import Mailbox
 
 DRIFT_SHARE = 0.01
 DRIFT_FLOOR_S = 0.002
-"""The clocks of client and server may differ. So a client relies on a lease for 1 % and 2 ms less than its length, but
-always for at least four fifths of it."""
+"""The fixed part of a safety margin against clock drift between client and server, in seconds.
+
+A client treats its lease as expired early, by 1% of the TTL (`DRIFT_SHARE`) plus these 2 ms. The margin is
+capped at a fifth of the TTL.
+"""
 
 
 @functools.lru_cache
@@ -32,11 +35,11 @@ UnderWay = Literal["", "renewal", "release"]
 
 
 class ClaimObserver(Protocol):
-    """An observer of a lease that this client holds. It is told when other clients start to wait for the lock, and
-    decides when this client gives the lock up.
+    """Callbacks for a lease that this client holds. They report that other clients want the lock, ask whether to
+    release it, and report the end of the lease.
     """
 
-    # Any thread may call its methods.
+    # Any thread may call the methods below.
 
     def on_wanted(self, claim_state: ClaimState) -> None:
         """Handle the notification that another client is waiting for the lock that this client holds."""
@@ -45,12 +48,13 @@ class ClaimObserver(Protocol):
         """Return whether the client may now release the lease ``claim_state`` in the background, to let
         waiting clients have the lock.
 
-        For example, a lease that is only cached for reuse may be released while no thread is using it.
+        For example, with ``sticky=True`` a client keeps a lock after the application is done with it. That lock may be
+        released while no thread is using it.
         """
         ...
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Handle the end of the observed lease ``claim_state``, which was released or lost."""
+        """Receive the news that the lease ``claim_state`` was released or lost."""
 
 
 class ClaimState:
@@ -121,11 +125,11 @@ class ClaimState:
         # expires according to the helper.
         self.helper_deadline: Callable[[], float] | None = None
         self.due = NEVER_S
-        # While the client waits for the lock, this is when it next asks the engine whether it has been granted.
+        # The time at which a waiting client will next ask the server whether it has got the lock.
         self.check_at = NEVER_S
         self.hold_until = NEVER_S
-        # A client can cache a lease after the application has released the lock. This is when it next checks whether to
-        # give the cached lease back to the server.
+        # The time of the next check whether to release a cached lock. With sticky=True, a client keeps a lock cached
+        # after the application is done with it.
         self.release_at = NEVER_S
         self.scheduled_at = NEVER_S
         self.under_way: UnderWay = ""

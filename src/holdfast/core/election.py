@@ -32,7 +32,9 @@ from .session import Session, lost_message
 OnUnsure = Literal["stop", "keep_until_deadline"]
 
 NOTED_CHARACTERS = 200
-"""Texts that a leader publishes are cut to this length, so that they take little space."""
+"""The maximum length of a progress note that an election's leader publishes with `note`. Longer
+notes are cut to save space.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,13 +147,17 @@ class Candidacy:
             await cells.put(session, self._opening, self._record_at(leads_at), (), deadline)
         except OutcomeUnknown as error:
             raise Unavailable(
-                "this candidate was elected leader, but could not confirm that its leadership was recorded for "
-                f"other clients to see: {error}"
+                "this candidate was elected but does not lead, because it could not confirm that its "
+                f"leadership was recorded on the server: {error}"
             ) from error
         except StaleToken:
             raise LeaseLost(
                 lost_message(
-                    claim_state, "the lease expired before the leader's record was written, and another candidate leads"
+                    claim_state,
+                    (
+                        "this candidate's lease expired before it could announce itself as leader, and another "
+                        "candidate has become the leader"
+                    ),
                 )
             ) from None
 
@@ -175,10 +181,12 @@ class Candidacy:
         return self._record.with_steps(self._steps)._replace(**fields).dump()
 
     async def update(self, session: Session, claim_state: ClaimState, payload: bytes | None) -> None:
-        """Publish the leader's current status, so that observers of the election can see it.
+        """Publish the leader's status for observers of the election. The status consists of its progress notes and
+        the application's own data.
 
-        ``claim_state`` is the leader's lease. ``payload`` replaces the application data in the status, unless it is
-        None. Do not call this method concurrently. Raises `LeaseLost` or `StaleToken` if this process no longer leads.
+        ``payload`` replaces that data, unless it is None. ``claim_state`` tracks the leader's lease.
+
+        Do not call this method concurrently. Raises `LeaseLost` or `StaleToken` if this process no longer leads.
         """
         if payload is None:
             payload = self.payload
@@ -227,9 +235,11 @@ async def campaign(session: Session, claim_state: ClaimState, term: Candidacy, t
     """Wait until this process is elected leader, and return True. On a timeout or an error, leave the
     queue of candidates and raise.
 
+    ``claim_state`` is this process's entry in that queue. ``term`` holds the data that it will publish as leader.
+
     Return False if this process gave up its turn because a `hand_over` call chose another candidate. To
-    campaign again, the caller must create a new ``claim_state``. The request that removes the old one from the
-    queue may still be in flight.
+    campaign again, create a new ``claim_state``. A request to remove the old entry may still be in flight, and
+    would remove a reused one.
     """
     try:
         await leases.acquire(session, claim_state, term, timeout_s)
@@ -251,7 +261,8 @@ class LeadershipBase(LeaseBase):
     def is_leader(self) -> bool:
         """Whether this process still leads the election.
 
-        With ``on_unsure="stop"``, False as soon as one renewal has failed.
+        If the election was created with ``on_unsure="stop"``, this becomes False as soon as one
+        renewal of the lease fails.
         """
         return self.is_held
 
@@ -262,15 +273,18 @@ class LeadershipBase(LeaseBase):
 
     @property
     def predecessor(self) -> Predecessor | None:
-        """The former leader of the election, and whether it resigned; None if there was none."""
+        """The leader just before this one, as a named tuple ``(owner, resigned)``. None if the
+        election had no earlier leader.
+        """
         return self._term.predecessor
 
     def note(self, step: str = "", *, state: str = "") -> None:
-        """Record this leader's progress as free text, for processes that observe the election.
+        """Record this leader's progress as free text, for processes that observe the election. An example is
+        ``note("loaded the cache", state="running")``.
 
-        ``step`` describes something that the leader has just completed. The first 20 steps appear in
-        `Election.history`. The keyword argument ``state`` describes what the leader is doing now, and observers see it
-        as `Leader.state`. An empty string changes nothing.
+        ``step`` says what the leader has just completed. The first 20 steps appear in `Election.history`.
+        ``state`` says what the leader is doing now, and observers see it as `Leader.state`. Either argument
+        is ignored if it is empty.
 
         This method does no I/O: the next `update` or `resign` publishes what was recorded. Raises `Misuse` for the
         state "resigned", which only `resign` may set.
@@ -298,7 +312,9 @@ async def candidates(session: Session, rules: ElectionRules, timeout_s: float | 
 
 
 async def history(session: Session, rules: ElectionRules, timeout_s: float | None) -> list[FailoverChange]:
-    """Return the last changes of an election's leader, the oldest first."""
+    """Return the latest changes of leader, oldest first and at most 20. ``rules`` is the settings object
+    that identifies the election.
+    """
     give_up_at = deadline(session.runtime, timeout_s)
     record = LeadershipRecord.load((await cells.read(session, rules.turnstile.address, (), True, give_up_at)).value)
     return list(record.changes) if record else []
@@ -317,8 +333,8 @@ async def _look(session: Session, turnstile: Turnstile) -> tuple[Leader | None, 
 class ElectionState(NamedTuple):
     """A snapshot of an election: its leader and the waiting candidates.
 
-    Each of them has a lease that it must keep renewing. ``first_end_s`` says in how many seconds
-    the first lease could expire.
+    Each of them has a lease that it must keep renewing. ``first_end_s`` is the shortest time left on any
+    of these leases, in seconds.
     """
 
     leader: Leader | None

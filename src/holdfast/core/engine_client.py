@@ -48,7 +48,8 @@ class EngineClient:
         # notifications. Hold ``mutex`` to modify it.
         self.watchers: dict[str, dict[int, Mailbox]] = {}
         self.listening = False  # whether this client has subscribed to the server's notifications about its locks
-        self.abandoned = ""  # Set only in a forked child, to the reason why it may not use its parent's leases.
+        # In a forked child, this says why the parent's leases cannot be used. In any other process it is empty.
+        self.abandoned = ""
 
     def refuse_fork(self) -> None:
         """Raise `LeaseLost` in a forked child process, which may not use the leases of its parent."""
@@ -69,9 +70,11 @@ class EngineClient:
     def call(
         self, request: Request[T], give_up_at: float = NEVER_S, tracker: OutcomeTracker | None = None
     ) -> Coroutine[Any, Any, T]:
-        """Send a request to the engine, and return the reply."""
-        # A failed request is retried for up to `patience_s` seconds, or until `give_up_at`. After
-        # that, `Unavailable` is raised.
+        """Send a request to the lock server, and return the reply.
+
+        A failed request is retried for up to ``self.patience_s`` seconds, but not past the deadline ``give_up_at``.
+        Then `Unavailable` is raised. If any attempt gets no reply, ``tracker.unknown`` is set to True.
+        """
         self.refuse_fork()
         return self.retry(request.op, partial(self.runtime.call, request), give_up_at, tracker)
 
@@ -170,9 +173,11 @@ class EngineClient:
         return new
 
     async def watch(self, turnstile: Turnstile, mailbox: Mailbox) -> None:
-        """Start to notify this client whenever another client joins or leaves the queue of a lock."""
-        # The server sends these notifications only if `turnstile.announces` is true. This method raises `Unavailable`
-        # if the server cannot be reached.
+        """Start posting a notification to ``mailbox`` whenever a client joins or leaves the queue of a lock.
+
+        ``turnstile`` describes the lock. Its ``announces`` flag must be set, because that flag tells the server to send
+        these notifications. Raises `Unavailable` if the server cannot be reached.
+        """
         await self.listen()
         with self.mutex:
             self.watchers.setdefault(turnstile.address, {})[id(mailbox)] = mailbox
@@ -196,7 +201,8 @@ class EngineClient:
         with contextlib.suppress(HoldfastError):
             await self.runtime.unwatch(turnstile)
             if address in self.watchers:
-                # Another thread may have begun to watch the queue before `unwatch` arrived, so watch it again.
+                # Another thread began to watch this lock while we were unsubscribing. We may have cancelled its
+                # subscription too, so subscribe again.
                 await self.retry("signals", partial(self.runtime.watch, turnstile))
                 for other in list(self.watchers.get(address, {}).values()):
                     other.post(Signal(model.CHANGED, address))

@@ -11,8 +11,8 @@ async def remove_claim(session: Session, turnstile: Turnstile, claim_id: str) ->
 
     Raises `Unavailable` if the engine does not answer.
     """
-    # Send two requests, in this order. The first deletes the evicted client's queue entry. The second leaves a
-    # tombstone, so that a delayed request cannot bring the entry back. With a single request, the evicted client could
-    # think that it had released the lock itself.
+    # Evict in two steps. The first request deletes the client's entry from the lock's queue. The second stores a
+    # tombstone, which stops delayed requests from bringing the entry back. A combined request could make the evicted
+    # client mistake the eviction for its own release.
     for tombstone in (False, True):
         await session.call(session.engine.leave(turnstile, claim_id, tombstone))

@@ -33,8 +33,8 @@ log = get_logger("holdfast.election")
 RETRY_S = 1.0
 """How long a leader waits before it looks for requests again after an error."""
 
-BEGINNING_S = 0.01
-"""How often to look whether a new leader has published that it leads."""
+NEW_LEADER_POLL_S = 0.01
+"""How many seconds to wait between polls while a newly elected leader has not yet confirmed that it has started."""
 
 
 class HandOverRequest(NamedTuple):
@@ -52,7 +52,9 @@ class HandOverRequest(NamedTuple):
 
 
 def call_on_request(session: Session, claim_state: ClaimState, callback: Callable[[HandOverRequest], Any]) -> None:
-    """Call a function when another process asks this leader to resign."""
+    """Arrange for ``callback`` to be called when another process asks an election's leader to resign.
+    ``claim_state`` is that leader's lease.
+    """
     turnstile = requests_turnstile(session.engine.capabilities, claim_state.turnstile)
     if not claim_state.ended:
         session.runtime.spawn(_wait_for_request(session, turnstile, claim_state, callback), "holdfast-hand-over")
@@ -93,7 +95,7 @@ async def _wait_for_request(
             except HoldfastError as error:
                 if not session.renewer.closing:
                     log.warning(
-                        "cannot check whether another process has asked this leader of %s to hand over: %s",
+                        "this process leads %s, but cannot check whether another process has asked it to resign: %s",
                         claim_state.turnstile.address,
                         error,
                     )
@@ -116,9 +118,13 @@ async def hand_over(
 ) -> Leader:
     """Ask the leader of an election to resign, and return the next leader once it has taken over.
 
-    If ``to`` names the candidate that should lead next, the candidates ahead of it move to the end of the queue. If a
-    different candidate is elected anyway, it is asked to resign too. If the wanted candidate does not take over in
-    time, the request is withdrawn and `AcquireTimeout` is raised.
+    ``rules`` holds the election's name and settings. The old leader should wait ``stay_out_s`` seconds
+    before it campaigns again.
+
+    ``to`` may name the candidate that should lead next. Candidates ahead of that one then move to the end of the queue.
+    If another candidate is elected anyway, it is asked to resign too.
+
+    After ``timeout_s`` seconds without success, stop asking and raise `AcquireTimeout`.
     """
     if to is not None and not to:
         raise Misuse(
@@ -135,11 +141,11 @@ async def hand_over(
 
 
 class _QueueState(NamedTuple):
-    """A snapshot of an election: its leader, and the candidates that are waiting to lead.
+    """A snapshot of an election, as seen by a process that is trying to replace the leader.
 
-    ``waiting`` maps each candidate's id to the name of its process, in queue order. ``began`` says whether the
-    leader has announced its leadership. ``asked`` is the id of the leader that this process is currently
-    asking to resign, or empty.
+    ``began`` is true once the elected leader has confirmed on the server that it has started. ``waiting`` maps the id
+    of each waiting candidate to the name of its process, in queue order. ``asked`` is the id of the leader that has
+    been asked to resign, or empty.
     """
 
     leader: Leader | None
@@ -164,10 +170,10 @@ class _Asking:
         self._request: ClaimState | None = None
 
     async def wait(self, until: float) -> Leader:
-        """Carry out the change of leader, and return the new leader.
+        """Wait until the election has a new leader, and return that leader.
 
-        First wait until a suitable successor is among the candidates. Then ask the current leader to resign, and wait
-        for the successor to take over. Raises `AcquireTimeout` if that has not happened by the deadline ``until``.
+        The current leader is asked to resign once a successor is waiting. If a particular successor was requested, only
+        that one counts. Raises `AcquireTimeout` if no successor has taken over by the deadline ``until``.
         """
         watch = Watch(self._session, self._rules.turnstile, self._look)
         seen: _QueueState | None = None
@@ -188,7 +194,9 @@ class _Asking:
                     await self._ask(seen.leader)
         finally:
             await watch.stop()
-        assert seen is not None, "a watch reports its first state at once"
+        assert seen is not None, (
+            "bug in holdfast: the wait for a new leader ended before the election was read even once"
+        )
         raise AcquireTimeout(self._why_not(seen))
 
     async def withdraw(self) -> None:
@@ -206,12 +214,13 @@ class _Asking:
         return not self._is_former(leader) if self._to is None else is_named(self._to, leader.owner)
 
     def _is_former(self, leader: Leader) -> bool:
-        """Return whether ``leader`` is the process that the caller originally wanted to replace as leader.
+        """Return whether ``leader`` is the old leader: the one that led the election when this
+        attempt to replace it began.
 
-        That process may have resigned and been elected again since.
+        The old leader may have resigned and been elected again since then.
         """
-        # Equal `owner` names do not prove that it is the same candidate: threads of one process share a name. `_rivals`
-        # holds the candidates that were waiting while the former leader still led, so none of them can be that leader.
+        # A matching `owner` name is not enough, because all threads of a process share that name. So rule out
+        # `_rivals`, the candidates that we saw waiting behind the old leader.
         return self._former is not None and leader.owner == self._former.owner and leader.id not in self._rivals
 
     def _can_follow(self, seen: _QueueState) -> bool:
@@ -226,17 +235,17 @@ class _Asking:
         if leader is not None and not began:
             # A new leader has been elected, but has not yet announced on the server that it has started. The hand-over
             # is complete only then. That announcement triggers no notification, so poll again soon.
-            end_s = min(end_s, BEGINNING_S)
-        # Our request for a new leader has a TTL, and can expire during a server outage. If it has, act as if we had
-        # never asked, so that it is sent again.
+            end_s = min(end_s, NEW_LEADER_POLL_S)
+        # We ask the leader to resign by storing a request on the server. That request can expire during an outage. In
+        # that case, forget that we asked, so that we ask again.
         asked = "" if self._request is None or self._request.ended else self._asked
         return _QueueState(leader, began, {claim.id: claim.owner for claim in waiting}, asked), end_s
 
     async def _ask(self, leader: Leader) -> None:
         await self.withdraw()
         session = self._session
-        # Only the leader that we set out to replace must wait `stay_out_s` seconds before it campaigns again. Another
-        # candidate that happens to be elected in between is asked to resign too, but need not wait.
+        # `stay_out_s` keeps the original leader from campaigning again right after it resigns. We may also have to ask
+        # a later leader to resign, if the wrong candidate was elected. That one may campaign again at once.
         stay_out_s = self._stay_out_s if self._is_former(leader) else 0.0
         payload = StoredRequest(session.owner, leader.id, self._to, stay_out_s).dump()
         self._request = group.new_member(session, self._requests, payload, None)
@@ -248,12 +257,16 @@ class _Asking:
         if seen.leader is None:
             return f"nobody leads {address}"
         if not seen.began:
-            return f"{seen.leader.owner} is next to lead {address}, but has not begun; it may be paused or dead"
+            return (
+                f"{seen.leader.owner} has won the election {address}, but has not begun to lead; it may be paused "
+                "or dead"
+            )
         if self._asked == seen.leader.id:
             return (
-                f"{seen.leader.owner} still leads {address}. If it is stopping its work, the candidate that has waited "
-                "longest leads when that is done. If not, its program takes no such requests, or it hangs: stop that "
-                "process, or evict it. After an eviction, two may lead for a moment"
+                f"{seen.leader.owner} still leads {address}, although it was asked to resign. It may still be "
+                "stopping its work; the candidate that has waited longest will then take over. Otherwise it "
+                "hangs or ignores requests to resign: stop that process, or evict it. After an eviction, "
+                "there may be two leaders for a moment"
             )
         who = "no other candidate" if self._to is None else f"no candidate {shown(self._to)}"
         others = ", ".join(list(seen.waiting.values())[:5])

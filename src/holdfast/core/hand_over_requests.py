@@ -29,10 +29,9 @@ class StoredRequest(NamedTuple):
     stay_out_s: float
 
     def dump(self) -> bytes:
-        """Encode this request for a change of leader as JSON.
+        """Encode this request for a leader to resign as JSON.
 
-        The JSON omits ``owner``, the process that made the request, because the server
-        already stores that alongside it.
+        The field ``owner`` is left out, because the server already records which process sent each request.
         """
         return json.dumps({"leader": self.leader, "to": self.to, "stay_out_s": self.stay_out_s}).encode()
 
@@ -44,7 +43,8 @@ def requests_turnstile(engine: Capabilities, elected: Turnstile) -> Turnstile:
     """
     if not engine.groups:
         raise Unsupported(
-            f"the {engine.engine} engine has no groups, which are needed to ask a leader to hand over its leadership"
+            f"cannot ask a leader to hand over its leadership: that needs group(), which the {engine.engine} "
+            "engine does not support; use another engine"
         )
     return Turnstile("handover", elected.name, UNBOUNDED, announces=True)
 
@@ -84,7 +84,8 @@ async def is_another_named(session: Session, elected: Turnstile, give_up_at: flo
 
 
 def is_named(name: str, owner: str) -> bool:
-    """Return whether ``name`` refers to the election candidate ``owner``, either by its full name or by its host name
-    (the part before the last colon).
+    """Return whether ``name`` refers to the election candidate ``owner``.
+
+    For example, both "web1:4711" and the host name "web1" refer to the candidate "web1:4711".
     """
     return name in (owner, owner.rpartition(":")[0])

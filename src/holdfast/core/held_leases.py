@@ -1,7 +1,9 @@
-"""Records which locks each thread or task holds. Lock objects cannot store this, because threads may share them.
+"""Records which locks each thread or task holds.
 
-A lease returned by `acquire` stays held until it is released or lost, or until its client is closed. It stays held even
-if the lease object is garbage-collected, or if its thread or task ends.
+Several threads may share one lock object, so these records are kept per thread or task instead.
+
+A lock taken with `acquire` stays held until it is released or lost, or until its client is closed. Neither garbage
+collection of its lease object nor the end of its thread or task releases it.
 """
 
 from __future__ import annotations
@@ -30,7 +32,9 @@ class Acquisition:
     __slots__ = ("block", "lease")
 
     def __init__(self, lease: Any, block: object) -> None:
-        self.lease = lease  # None if the lock was released inside its ``with`` block
+        # This becomes None if the lock is released early, inside its ``with`` block. The record itself
+        # stays until the block exits.
+        self.lease = lease
         self.block = block
 
 
@@ -47,27 +51,27 @@ class UnscopedAcquisition(Acquisition):
         self.claim_state = lease._claim_state
 
     def post(self, signal: Signal) -> None:
-        """Stop counting the lock as held if its lease has ended. This is called for each
-        notification about the lease.
+        """Receive a notification about this lock's lease. If the lease has ended, remove the lock from its
+        holder's list of held locks.
         """
         if self.claim_state.ended:
             self.holder.forget(self)
 
 
 class LeaseHolder:
-    """The locks that one thread or task holds."""
+    """One thread or task in its role as a lock holder, with a record of the locks that it holds."""
 
     __slots__ = ("_everyone", "_mutex", "ended", "held", "is_gone", "local_values")
 
     def __init__(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
-        # Maps a lock's key to the unreleased acquisitions of that lock, oldest first.
+        # Maps each lock's key to the acquisitions of that lock that have not been released yet, oldest first.
         self.held: dict[str, list[Acquisition]] = {}
-        # Maps a lock's key to the outcome of a lease that has ended. A lost lease is stored itself, and a
-        # released lease is stored as None.
+        # Remembers locks that are no longer held, by key. The value is None if the lock was released. If the lock was
+        # lost, the value is the lost lease.
         self.ended: dict[str, Any] = {}
         self.is_gone = False
-        # For an asyncio task, this is a weak reference to the task-local storage, whose `has_ended()` method says
-        # whether the task has finished. For a thread, it stays None.
+        # For an asyncio task, this is a weak reference to an object that holds the task's local values. That object can
+        # also tell whether the task has finished. For a thread, this stays None.
         self.local_values: weakref.ref[Any] | None = None
         self._mutex = mutex  # Other threads change this object too, for example when they notice that a lease was lost.
         # `everyone` is the client's set of all `LeaseHolder` objects: one for each thread or task that holds leases,
@@ -84,10 +88,10 @@ class LeaseHolder:
         return local_values is None or bool(local_values.has_ended())
 
     def move(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
-        """Carry this record of a thread's or task's locks over into a forked child process.
+        """Move this record of held locks into a forked child process.
 
-        The child needs the record to exit ``with`` blocks that the parent entered. ``mutex`` is the child's mutex, and
-        ``everyone`` is the child's set of all such records.
+        The child needs the record to exit ``with`` blocks that the parent entered. ``mutex`` guards the record from now
+        on. The record is added to ``everyone``, the child's set of all such records.
         """
         # The thread or task that holds these locks runs only in the parent process, so mark it
         # as gone in the forked child.
@@ -109,8 +113,8 @@ class LeaseHolder:
             if type(claim_state) is ClaimState:
                 claim_state.observer = AbandonedLeaseWatch()
             elif claim_state is not None:
-                # This is a sticky lock: the client reuses one lease for many acquisitions. Here `claim_state` is a
-                # `StickyUse`, which represents just one of them.
+                # The lock has `sticky=True`, so many acquisitions share one lease. `claim_state` is then a `StickyUse`,
+                # which stands for this acquisition alone.
                 claim_state.abandoned_watch = AbandonedLeaseWatch()
 
     def add(self, key: str, new: Acquisition) -> None:
@@ -123,9 +127,9 @@ class LeaseHolder:
             self.held.setdefault(key, []).append(new)
 
     def top(self, key: str, block: object = None) -> Acquisition | None:
-        """Return this thread's or task's most recent unreleased acquisition of the lock ``key``, or None.
+        """Return this thread's or task's latest unreleased acquisition of the lock ``key``, or None.
 
-        If ``block`` is a lock object, look instead for the acquisition made by a ``with`` statement on that object.
+        To find the acquisition that ``with some_lock:`` made instead, pass ``block=some_lock``.
         """
         for acquisition in reversed(self.held.get(key, ())):
             if acquisition.lease is not None if block is None else acquisition.block is block:
@@ -136,8 +140,8 @@ class LeaseHolder:
         """Remove one acquisition of the lock ``key`` from this thread's or task's records.
         Nothing is sent to the server.
 
-        When a ``with`` statement ends, ``block`` is its lock object, and that statement's acquisition is removed. If
-        ``block`` is None, the most recent acquisition is removed.
+        At the end of ``with some_lock:``, pass ``block=some_lock`` to remove what that statement acquired. Pass None to
+        remove the latest acquisition.
 
         Return ``(lease, must_release)``. ``must_release`` is False if, for example, an outer acquisition of a reentrant
         lock still uses the lease. Raises KeyError if there is no such acquisition.
@@ -199,8 +203,8 @@ class AbandonedLeaseWatch:
         elif claim_state.deadline >= self._wanted_at + claim_state.claim.ttl_s:
             self._wanted_at = NEVER_S
             log.warning(
-                "others wait for %s, but its holder, a thread or task of this process, has ended without "
-                "releasing it: call release() on either the lease or the lock",
+                "others wait for %s, but the thread or task that holds it has ended without releasing it: "
+                "call the lock's release() from another thread or task of this process",
                 claim_state.turnstile.address,
             )
 
@@ -213,7 +217,9 @@ class AbandonedLeaseWatch:
         return False
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Do nothing. Once a lease has ended it blocks no other client, so there is nothing to warn about."""
+        """Do nothing when the lease ends. This class only warns about abandoned locks that
+        still block other clients.
+        """
 
 
 class OwnerLifetime:
@@ -294,9 +300,9 @@ class HeldLeases:
             return
         if own.ended:
             own.ended.pop(key, None)
-        # In two cases the record is not removed automatically when the lease ends. A `with` block needs its
-        # record until the block exits. And a pair of locks acquired through `Both` has no `_claim_state`
-        # that could report the end.
+        # Normally a lock is taken off the list of held locks as soon as its lease ends. There are two exceptions. A
+        # `with` block needs its entry until the block exits. And a lease that combines two locks cannot report its end,
+        # because it has no `_claim_state`.
         if block is not None or not hasattr(lease, "_claim_state"):
             own.add(key, Acquisition(lease, block))
             return
@@ -304,15 +310,17 @@ class HeldLeases:
         own.add(key, new)
         new.claim_state.end_mailboxes.append(new)
         if new.claim_state.ended:
-            # The lease ended before we had registered to be told about its end. That notification may never come, so
-            # remove the record `new` ourselves.
+            # The lease has already ended, so the notification that we just subscribed to may never come. Take the lock
+            # off the list of held locks now.
             own.forget(new)
 
     def pop(self, key: str, block: object = None) -> tuple[Any, bool]:
-        """Remove the record of the latest acquisition of the lock ``key`` by the current thread or task."""
-        # Returns the lease, and whether the caller has to release it. If `block` (a lock object) is given,
-        # the acquisition made by `with block:` is removed instead of the latest one. Raises KeyError if
-        # there is no such acquisition.
+        """Remove the record that the current thread or task holds the lock ``key``.
+
+        Return the lock's lease, and whether the caller has to release it. By default, the latest acquisition is
+        removed. At the end of ``with some_lock:``, pass ``block=some_lock`` to remove what that statement acquired.
+        Raises KeyError if there is no such acquisition.
+        """
         own = self._own()
         held = own.held.get(key)
         if held is not None and len(held) == 1 and held[0].block is block is not None and held[0].lease is not None:
@@ -332,9 +340,9 @@ class HeldLeases:
         return own.take_out(key, block)
 
     def to_inherit(self) -> list[LeaseHolder]:
-        """Return the `LeaseHolder` objects, each a record of held locks, that a forked child process needs.
+        """Return the records of held locks that a forked child process should inherit.
 
-        These are the current thread's record, plus any records that this process inherited from its own parent.
+        These are the current thread's record, and any records that this process inherited from its own parent.
         """
         return [self._own(), *self._inherited]
 

@@ -12,7 +12,9 @@ from . import changes
 from .changes import ChangeStep, FailoverChange
 
 RESIGNED = "resigned"
-"""The state in the record of a leader that has resigned. Any other state is a text that the leader wrote for people."""
+"""The value of `LeadershipRecord.state` that says that an election's leader has resigned. Any other value is a
+free-form status message from the leader.
+"""
 
 
 class LeadershipRecord(NamedTuple):
@@ -27,7 +29,7 @@ class LeadershipRecord(NamedTuple):
     payload: bytes = b""
     state: str = ""
     changes: tuple[FailoverChange, ...] = ()
-    """The last changes of leader. The last one made the writer of this record the leader."""
+    """The election's recent changes of leader, oldest first. The list ends with the change that elected this leader."""
 
     def dump(self) -> bytes:
         """Encode the information about the leader of an election as bytes."""
@@ -61,7 +63,7 @@ class LeadershipRecord(NamedTuple):
 
     @property
     def resigned(self) -> bool:
-        """Whether the leader that wrote this record has resigned since."""
+        """Whether the leader described here has resigned."""
         return self.state == RESIGNED
 
 

@@ -27,8 +27,8 @@ class RateLimitRules:
 
 def rules(engine: Capabilities, name: str, calls: int, per_s: float) -> RateLimitRules:
     """Validate the settings of a rate limit, and return them."""
-    # Each call is counted by a semaphore permit, which must stay taken until it expires. That rules out backends that
-    # free a client's permits when it disconnects.
+    # A rate limit is a semaphore: each call takes a permit that expires one period later. Some backends free a client's
+    # permits when it disconnects. That would let too many calls through, so refuse those backends.
     if not engine.weighted or engine.ttl_s is not None or engine.tied:
         raise Unsupported(
             f"the {engine.engine} engine has no rate limits, because it would forget a client's calls when "

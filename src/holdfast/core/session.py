@@ -33,7 +33,9 @@ class Session(EngineClient):
     # A session belongs to the threads of one process, or to one event loop.
 
     sticky_leases: Any
-    """The `StickyLeases` of this session. The client sets them; the session itself does not use them."""
+    """The `StickyLeases` object, which tracks leases that stay held after a release so that they can be reused. The
+    client assigns this attribute; the session itself does not use it.
+    """
 
     def __init__(
         self, engine: Engine, runtime: Runtime, *, patience_s: float, owner: str, hooks: tuple[Hook, ...] = ()
@@ -119,7 +121,8 @@ class Session(EngineClient):
         self.claim_states[claim.id] = claim_state
         try:
             request = self.engine.enter(claim_state.turnstile, claim, nowait)
-            # The method `retry` is inlined here, which saves function calls when the first attempt succeeds.
+            # The next lines are a copy of `self.retry()`. Not calling that method saves time in the common case that
+            # the first attempt succeeds.
             started = runtime.now()
             try:
                 timeout_s = min(self.patience_s, give_up_at - started) / 2
@@ -176,8 +179,8 @@ class Session(EngineClient):
             claim_state.claim = claim_state.claim._replace(id=self.new_id())
             return await self.enter(claim_state, nowait, give_up_at)
         if not claim_state.unknown:
-            # The server refused the lock and answered every attempt. So this request is not in the lock's queue, and
-            # cannot arrive there late. Clear `first_sent` to record that there is nothing to release.
+            # We did not get the lock, and none of our requests went unanswered. So no delayed request can still add us
+            # to the lock's queue. Clear `first_sent` to record that there is nothing to release.
             claim_state.first_sent = None
         return status
 
@@ -248,7 +251,9 @@ class Session(EngineClient):
         if claim_state.renews and self.renewer.helper is not None:
             self.renewer.helper.add(claim_state)
         if self.claim_states.get(claim_state.claim.id) is not claim_state and not claim_state.ended:
-            self.renewer.end_as_lost(claim_state, "it ended before its owner knew that it was admitted")
+            self.renewer.end_as_lost(
+                claim_state, "the lease ended before this client learned that the lock had been granted"
+            )
 
     async def release(self, claim_state: ClaimState) -> None:
         """Release a lease. Raises `LeaseLost` if the lease was already lost.
@@ -296,7 +301,7 @@ class Session(EngineClient):
             claim_state.first_sent = None
         if not was_there:
             engine = self.engine.capabilities.engine
-            renewer.end_as_lost(claim_state, f"{engine} did not know the claim when it was released")
+            renewer.end_as_lost(claim_state, f"{engine} no longer had a record of the lease when it was released")
             raise LeaseLost(lost_message(claim_state))
         renewer.end(claim_state, "released")
 
@@ -352,7 +357,10 @@ class Session(EngineClient):
             raise
 
     def undo_later(self, claim_state: ClaimState) -> None:
-        """Release a lock in the background, after an attempt to acquire it that failed or was interrupted."""
+        """Clean up after a failed or interrupted attempt to acquire a lock.
+
+        The server may have granted or queued the request anyway, so send a release in the background.
+        """
         self._give_up(claim_state)
         if claim_state.first_sent is not None:
             self.renewer.release_later(claim_state, self.runtime.now())
@@ -387,7 +395,9 @@ class Session(EngineClient):
     # The following methods clean up when the client or its event loop is closed.
 
     async def close(self) -> None:
-        """Release all leases of the client, and wake everything that waits for a change."""
+        """Release all leases of the client. Also wake all watchers, such as those that wait for a
+        new leader or group member.
+        """
         await self.renewer.close()
         self.resync()
 

@@ -70,8 +70,10 @@ def blockers(ahead: Iterable[int], weight: int, capacity: int) -> list[int]:
 
 
 def check_capacity(turnstile: Turnstile, stored: int) -> None:
-    """Raise `Misuse` if the capacity (number of permits) of ``turnstile`` differs from ``stored``, the one
-    already in use for that lock.
+    """Raise `Misuse` if this client and the server disagree on a lock's number of permits.
+
+    ``turnstile`` describes the lock as this client has configured it. ``stored`` is the number that is
+    already in use on the server.
     """
     # A semaphore can be resized while in use, so its clients are allowed to disagree about its capacity.
     if stored != turnstile.capacity and not turnstile.resizable:

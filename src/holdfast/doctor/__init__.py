@@ -29,9 +29,11 @@ RULES: dict[str, ModuleType] = {
     "postgres": postgres,
     "sqlite": sqlite,
 }
-"""The module that judges each engine, by the engine's name. `document` judges all stores of documents.
+"""Maps the name of a backend to the module that checks its settings. Backends that are not listed, such as MySQL, are
+checked by the module `document`.
 
-Each module has a function ``judge``. It also has ``server_pause_s`` and ``failover_s`` if the engine reports these."""
+Each module has a function ``judge``. It also has ``server_pause_s`` and ``failover_s`` if the backend reports these.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,10 @@ def judge(access: ServerAccess) -> list[Finding]:
             missing(
                 "password",
                 "this client did not need a password",
-                "everybody who can reach the server can take and remove every lock, and read and change all cells",
+                (
+                    "everybody who can reach the server can take and remove every lock, and read and change all "
+                    "stored values"
+                ),
                 "give the server a password, and add it to the URL (docs/least-privilege.md)",
             )
         ]
@@ -30,16 +33,19 @@ def judge(access: ServerAccess) -> list[Finding]:
             missing(
                 "tls",
                 "the connection is not encrypted",
-                "everybody on the network between can read passwords and cells, and can answer in the server's place",
-                "set up TLS on the server, and use it in the URL (docs/connecting.md#tls)",
+                (
+                    "anyone who can intercept the connection can read passwords and stored values, and can "
+                    "impersonate the server"
+                ),
+                "set up TLS on the server, and turn on TLS in the connection URL (docs/connecting.md#tls)",
             )
         )
     elif not access.verified:
         found.append(
             missing(
                 "tls",
-                "the connection is encrypted, but the certificate or its host name is not checked",
-                "another server can answer in this one's place, and learn the password",
+                "the connection is encrypted, but the server's certificate or host name is not checked",
+                "another server could impersonate this one, and learn the password",
                 "have TLS check both (docs/connecting.md#tls)",
             )
         )

@@ -19,9 +19,9 @@ def clock(node: NodeFacts) -> Finding:
         return fine("clock", "the store tells the time")
     return note(
         "clock",
-        "the store does not tell the time",
-        "if a client dies, others wait up to one lease longer for its lock",
-        "use short leases (ttl_s) where that matters",
+        "the database does not report its current time",
+        "if a client dies, others wait up to one extra lease TTL for its lock",
+        "use a short ttl_s for locks that must be freed quickly",
     )
 
 
@@ -34,9 +34,11 @@ def commits(node: NodeFacts) -> Finding | None:
     return risky(
         check,
         f"{check} is {setting}",
-        f"if the {'machine' if setting == '2' else 'server'} crashes, the last second of locks and of writes to cells "
-        "is lost. Another client can then acquire a lock that is still held; its holder learns of it at the next "
-        "renewal",
+        (
+            f"if the {'machine' if setting == '2' else 'server'} crashes, locks acquired and values stored in the "
+            "last second are lost. Another client can then acquire a lock that is still in use; the first client "
+            "finds out at its next renewal"
+        ),
         f"set {check} = 1",
     )
 

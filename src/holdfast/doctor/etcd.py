@@ -7,16 +7,24 @@ from ..numbers import duration
 from .findings import Finding, fine, majority, note, number, of_nodes, risky, unknown, unreachable, unsafe
 
 MANY_COMMITS, FEW_SYNCS = 8, 4
-"""A member syncs its log before it commits to its store. So after ``MANY_COMMITS`` commits, a member that has synced
-less than once for each ``FEW_SYNCS`` of them does not sync at all."""
+"""Thresholds for detecting an etcd server that runs with fsync turned off.
+
+A healthy server syncs its log before it commits. The check needs at least ``MANY_COMMITS`` commits to be meaningful. It
+reports fsync as off if there are ``FEW_SYNCS`` or more commits per sync.
+"""
 
 SLOW_SYNC_S, TOO_SLOW_SYNC_S = 0.01, 0.1
-"""etcd's documentation asks for disks that complete 99 % of syncs within 10 ms. A heartbeat takes 100 ms."""
+"""The thresholds, in seconds, above which an etcd server's disk is reported as slow or as too slow. Both apply to the
+99th percentile of fsync times.
+
+etcd's documentation asks for less than 10 ms. At 100 ms, one fsync takes as long as etcd's heartbeat interval, so the
+cluster may replace its leader.
+"""
 
 FULL = 0.8
 UNSYNCED_WHY = (
-    "a member that loses its power forgets what it has confirmed. If a majority does, held locks and the contents of "
-    "cells are lost, and new tokens may be lower than old ones"
+    "after a power failure, an etcd member forgets writes that it has confirmed. If that happens to a "
+    "majority, held locks and stored values are lost, and new fencing tokens may be lower than old ones"
 )
 CORRUPTING = ("3.5.0", "3.5.1", "3.5.2")
 
@@ -40,9 +48,11 @@ def judge(facts: EngineFacts) -> list[Finding]:
     found.append(
         note(
             "lease",
-            "etcd does not report how short a lease may be",
-            "a server grants no lease shorter than 1.5 times its --election-timeout, which is 2 s by default. With "
-            "a longer timeout, it takes longer until a lock is free after its holder died",
+            "etcd does not report its minimum lease TTL",
+            (
+                "the minimum is 1.5 times the server's --election-timeout, and comes to 2 s with the default "
+                "settings. A higher minimum keeps a dead client's locks held for longer"
+            ),
         )
     )
     return found
@@ -60,7 +70,7 @@ def cluster(members: list[NodeFacts]) -> list[Finding]:
                 check,
                 "the URL names members of different clusters",
                 "each cluster has its own locks, so two clients can hold the same lock in different clusters",
-                "name the members of one cluster only",
+                "change the URL so that it lists the members of one cluster only",
             )
         ]
     size = max((int(number(node, "voting_members")) for node in readable), default=0)
@@ -81,8 +91,8 @@ def status(node: NodeFacts) -> Finding | None:
         return None
     return unknown(
         "status",
-        f"the member's status could not be read: {node.unread['status']}",
-        "its version, its alarms and its leader are not known, nor whether it is a learner",
+        f"the etcd member's status could not be read: {node.unread['status']}",
+        ("the doctor cannot check this member's version, alarms or leader, or whether it is a non-voting learner"),
         "run the doctor as a user with the role root",
     )
 
@@ -93,7 +103,10 @@ def version(node: NodeFacts) -> Finding:
         return risky(
             "version",
             f"etcd {release} has a known bug that corrupts data",
-            "a member that is killed under load may come back with other data than the rest, and then with other locks",
+            (
+                "a member that is killed under load may restart with data that differs from the rest of the "
+                "cluster, including which locks are held"
+            ),
             "upgrade to 3.5.3 or newer",
         )
     return fine("version", f"etcd {release}")
@@ -125,7 +138,7 @@ def alarms(node: NodeFacts) -> Finding | None:
         return unsafe(
             "alarm",
             f"the member reports an error: {errors}",
-            "it may not serve locks at all, or serve wrong data",
+            "the member may fail to serve locks, or may return wrong data",
             "read the member's log, and run etcdctl endpoint status",
         )
     return fine("alarm", "the member has raised no alarm")
@@ -149,7 +162,10 @@ def synced(node: NodeFacts) -> Finding:
     if syncs is None:
         return unknown(
             check,
-            f"it could not be read whether the member syncs its disk: {node.unread.get('metrics', 'no such metric')}",
+            (
+                "could not find out whether the etcd member syncs its writes to disk: "
+                f"{node.unread.get('metrics', 'no such metric')}"
+            ),
             why,
             "check that the member's command line does not contain --unsafe-no-fsync, or let the doctor read its "
             "/metrics",
@@ -165,7 +181,10 @@ def synced(node: NodeFacts) -> Finding:
     if commits < MANY_COMMITS:
         return unknown(
             check,
-            "the member has not written enough since its start to tell whether it syncs its disk",
+            (
+                "the etcd member has not written enough since it started, so the doctor cannot tell yet whether "
+                "it uses fsync"
+            ),
             why,
             "run the doctor again later, or check that the member's command line does not contain --unsafe-no-fsync",
         )
@@ -173,15 +192,15 @@ def synced(node: NodeFacts) -> Finding:
     if slow_s > TOO_SLOW_SYNC_S:
         return risky(
             check,
-            f"the member's disk is too slow: 99 % of syncs take up to {duration(slow_s)}",
-            "every lock waits for a sync, and the cluster may replace its leader again and again",
+            f"the etcd member's disk is too slow: the 99th percentile of its fsync times is {duration(slow_s)}",
+            ("acquiring a lock always waits for an fsync, and the cluster may replace its leader again and again"),
             "give etcd a disk of its own, preferably an SSD",
         )
     if slow_s > SLOW_SYNC_S:
         return note(
             check,
             f"the member's disk is slow: 99 % of syncs take up to {duration(slow_s)}",
-            "every lock waits for a sync; etcd recommends less than 10 ms",
+            "acquiring a lock always waits for an fsync; etcd recommends fsync times below 10 ms",
             "give etcd a disk of its own, preferably an SSD",
         )
     return fine(check, f"the member syncs every write, 99 % within {duration(slow_s)}")

@@ -12,11 +12,15 @@ from ..numbers import duration
 Severity = Literal["unsafe", "risky", "unknown", "note", "fine"]
 
 SEVERITIES: tuple[Severity, ...] = ("unsafe", "risky", "unknown", "note", "fine")
-"""All severities, the worst first.
+"""The severities that a finding of `holdfast doctor` can have, the worst first.
 
-unsafe: after one ordinary event, such as a restart or a full memory, two clients can hold a lock or a write is lost; or
-holdfast does not work at all. risky: that takes a rarer event, or can only happen within a short time. unknown: a
-setting could not be read. note: good to know, but safe. fine: checked, without a problem."""
+- unsafe: one ordinary event, such as a restart or running out of memory, can give a lock two holders or lose a write.
+  Also used if holdfast does not work at all.
+- risky: the same harm is possible, but only after a rarer event or within a short time window.
+- unknown: a setting could not be read.
+- note: good to know, but safe.
+- fine: checked, and no problem was found.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,11 +105,11 @@ def number(node: NodeFacts, name: str, default: float = 0.0) -> float:
 
 
 def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:
-    """Check whether all servers replied to `holdfast doctor`. Return an empty list if so, and
-    otherwise a list with one finding.
+    """Return a list with one finding about the servers that `holdfast doctor` could not reach. The list is
+    empty if all servers replied.
 
-    ``enough`` is how many servers are needed to acquire a lock. The finding is "unsafe" if fewer
-    replied, and otherwise "risky".
+    The finding is "risky" if at least ``enough`` servers replied, the number needed to acquire a
+    lock. Otherwise it is "unsafe".
     """
     away = [node for node in facts.nodes if node.trouble]
     if not away:
@@ -116,8 +120,8 @@ def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:
     if present < enough:
         found, why = unsafe, f"locks need {enough} servers, so no lock can be acquired"
     else:
-        found, why = risky, "locks still work, but fewer servers are left that may fail"
-    fix = "start them, or remove them from the URL"
+        found, why = risky, "locks still work, but can now survive fewer additional server failures"
+    fix = "start the unreachable servers, or remove them from the URL"
     return [replace(found("reachable", what, why, fix), where=tuple(node.where for node in away))]
 
 
@@ -134,7 +138,7 @@ def even(check: str, size: int, what: str) -> list[Finding]:
         note(
             check,
             f"there is an even number of {what}: {size}",
-            f"a majority of them has to run. So {size} {what} tolerate no more failures than {size - 1}",
+            f"a majority must be running, so {size} {what} tolerate no more failures than {size - 1} would",
             f"use an odd number of {what}",
         )
     ]
@@ -147,11 +151,14 @@ def majority(check: str, size: int, named: int, what: str) -> list[Finding]:
     ``named`` is the number of servers in the URL. ``what`` is what the messages call the servers, such as "members".
     """
     if size == 1:
-        why = "while it is down, no lock can be acquired; if its disk is lost, so are all locks and cells"
+        why = "while it is down, no lock can be acquired; if its disk is lost, so are all locks and stored values"
         return [note(check, f"there is only one {what.removesuffix('s')}", why, f"run a cluster of three {what}")]
     found = even(check, size, what)
     if named < size:
-        why = "if these fail, this client cannot reach the others, although they still serve locks"
+        why = (
+            "this client only connects to the servers in the URL. If those fail, it cannot use locks, even if "
+            "the rest of the cluster still works"
+        )
         found.append(risky(check, f"the URL names only {named} of {size} {what}", why, f"name all {what} in the URL"))
     return found or [fine(check, f"{size} {what}: {(size - 1) // 2} may fail")]
 

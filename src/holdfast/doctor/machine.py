@@ -66,14 +66,20 @@ class Machine:
     clock_source: str | None
     ntp: NtpState | None
     throttled_s: float | None
-    """For how long this container was kept from running because it had used up its share of the CPU."""
+    """The total number of seconds for which this container has been throttled by its CPU limit. None if the
+    system does not report it.
+    """
     throttled_share: float | None
-    """The share of the scheduler's periods in which the container was stopped."""
+    """How often this container was throttled by its CPU limit, as a fraction of all CPU quota periods (cgroup
+    ``nr_throttled / nr_periods``).
+    """
 
 
 def examine(watch_s: float) -> Machine:
-    """Measure process stalls, system sleep, clock quality and CPU throttling on this machine. This
-    takes ``watch_s`` seconds.
+    """Measure what could make this machine miss a lease renewal, and return the results.
+
+    That covers process stalls, system sleep, the kernel's clock source, NTP synchronisation and CPU throttling. The
+    measurement takes ``watch_s`` seconds.
     """
     before_s = suspended_s()
     pauses = watch_pauses(watch_s)
@@ -212,20 +218,18 @@ def judge(machine: Machine) -> list[Finding]:
 
 def _pauses(pauses: Pauses) -> list[Finding]:
     check = "pauses"
-    what = (
-        f"this process was held up for up to {duration(pauses.worst_s)} while it was watched for "
-        f"{pauses.watched_s:.1f} s"
-    )
+    what = f"this process stalled for up to {duration(pauses.worst_s)} during a measurement of {pauses.watched_s:.1f} s"
     why = (
-        "renewals of leases are delayed by as much, and a lease that is renewed too late is lost. Your program's own "
-        "pauses, such as long garbage collections, come on top"
+        "such stalls delay the renewal of leases, and a lease that is renewed too late is lost. Your "
+        "program's own pauses, such as long garbage collections, add to the delay"
     )
     if pauses.worst_s > VERY_LONG_PAUSE_S:
-        fix = "give the machine or container more CPU, use a longer ttl_s, or renew in a process of its own: "
+        fix = "give the machine or container more CPU, use a longer ttl_s, or let a separate process renew the leases: "
         return [risky(check, what, why, f"{fix}connect(…, renewer='process')")]
     if pauses.worst_s > LONG_PAUSE_S:
         fix = (
-            "give the machine or container more CPU, or use the suggested ttl_s, which allows for ten times this pause"
+            "give the machine or container more CPU, or use the suggested ttl_s, which is long enough to "
+            "survive a stall ten times as long"
         )
         return [note(check, what, why, fix)]
     return [fine(check, what)]
@@ -241,8 +245,11 @@ def _suspend(machine: Machine) -> list[Finding]:
         note(
             check,
             f"this machine has been suspended for {machine.suspended_s:.0f} s since it started",
-            "leases end while their holder is suspended. It only learns of that when it wakes up, and may finish a "
-            "write first; cells and checks of the lease's token refuse such a write",
+            (
+                "a lease can expire while its holder's machine is suspended. After waking up, the holder may "
+                "finish a write before it notices. Only storage that checks fencing tokens, such as "
+                "Client.cell(), refuses that write"
+            ),
             "do not suspend machines that hold locks",
         )
     ]
@@ -251,17 +258,23 @@ def _suspend(machine: Machine) -> list[Finding]:
 def _clock(source: str | None) -> list[Finding]:
     if source in SLOW_CLOCKS:
         what = f"the kernel uses the slow clock source {source}"
-        why = "each reading of the clock takes a microsecond or more, and some of these clocks jump"
-        fix = "start the kernel with clocksource=tsc, or use the clock of the hypervisor"
+        why = "reading the time takes a microsecond or more, and with some slow clock sources the time can jump"
+        fix = (
+            "boot the kernel with clocksource=tsc, or in a virtual machine with the hypervisor's clock source, "
+            "such as kvm-clock"
+        )
         return [note("clock source", what, why, fix)]
     return [] if source is None else [fine("clock source", f"the kernel uses the clock source {source}")]
 
 
 def _ntp(ntp: NtpState | None) -> list[Finding]:
     check = "ntp"
-    why = "clocks that are not synchronised drift apart, and servers derive tokens and the ends of leases from theirs"
+    why = (
+        "clocks that are not synchronised drift apart, and servers use their own clocks to compute fencing "
+        "tokens and lease expiry times"
+    )
     if ntp is None:
-        what = "it could not be read whether this machine's clock is synchronised"
+        what = "could not find out whether this machine's clock is synchronised"
         return [unknown(check, what, why, "check it yourself with chronyc tracking or timedatectl")]
     if not ntp.synchronised:
         fix = "run chrony or systemd-timesyncd (for a container: on its host)"
@@ -275,9 +288,11 @@ def _throttled(machine: Machine) -> list[Finding]:
     return [
         note(
             "cpu limit",
-            f"this container reached its CPU limit in {machine.throttled_share:.1%} of the scheduler's periods, and "
-            f"was stopped for {machine.throttled_s:.1f} s in all",
-            "no lease is renewed while the container is stopped, for up to a tenth of a second each time",
-            "raise the container's CPU limit, or remove it",
+            (
+                f"this container reached its CPU limit in {machine.throttled_share:.1%} of its CPU quota periods, "
+                f"and was throttled for {machine.throttled_s:.1f} s in all"
+            ),
+            ("no lease is renewed while the container is throttled, which lasts up to a tenth of a second each time"),
+            "raise or remove the container's CPU limit",
         )
     ]

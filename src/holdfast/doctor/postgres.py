@@ -8,14 +8,20 @@ from .findings import Finding, clocks, fine, note, number, of_nodes, risky, unkn
 
 OLDEST = 12
 CLOCK_WHY = (
-    "tokens and the ends of leases come from the server's clock. If a standby with another clock takes over, leases "
-    "end too early or too late, and new tokens may be lower than old ones"
+    "fencing tokens and lease expiry times come from the server's clock. If a standby whose clock differs "
+    "takes over, leases expire too early or too late, and new tokens may be lower than old ones"
 )
 SHORT_MS = 1000
-"""A shorter timeout would end statements that only wait for the disk, or for the row of a busy lock."""
+"""PostgreSQL timeouts such as ``statement_timeout`` are reported as risky if they are below this many milliseconds.
+
+Such a short timeout would cancel healthy statements that are just waiting for the disk, or for the row of a busy lock.
+"""
 
 SHORT_IDLE_S = 60.0
-"""holdfast's connections may be idle for this long, such as the one that receives notifications."""
+"""PostgreSQL's ``idle_session_timeout`` is reported if it is below this many seconds.
+
+It is normal for holdfast's connections to be idle that long. One example is the connection that receives notifications.
+"""
 
 FORGOTTEN_S = 600.0
 """A transaction that has been idle for longer was probably forgotten."""
@@ -69,8 +75,10 @@ def crash(node: NodeFacts) -> Finding:
         return unsafe(
             "fsync",
             "fsync is off",
-            "if the machine crashes, the database may be damaged, and held locks and the contents of cells may be "
-            "lost or wrong",
+            (
+                "if the machine crashes, the database may be damaged, and held locks and stored values may be "
+                "lost or wrong"
+            ),
             "set fsync = on",
         )
     return fine("fsync", "fsync is on")
@@ -95,8 +103,11 @@ def commits(node: NodeFacts) -> Finding:
         return risky(
             check,
             "synchronous_commit is off",
-            f"if the server crashes, the last {duration(window_s)} of locks and of writes to cells are lost. Another "
-            "client can then acquire a lock that is still held; its holder learns of it at the next renewal",
+            (
+                f"if the server crashes, locks acquired and values stored in the last {duration(window_s)} are "
+                "lost. Another client can then acquire a lock that is still in use; the first client finds out "
+                "at its next renewal"
+            ),
             "set synchronous_commit = on for the server or the role, or in the URL: ?options=-csynchronous_commit%3Don",
         )
     if setting == "local" and standby_names:
@@ -125,24 +136,30 @@ def standbys(node: NodeFacts) -> Finding:
         return note(
             check,
             "this is a single server without standbys",
-            "while it is down, no lock can be acquired, and leases that cannot be renewed end. On the other hand, "
-            "there is no failover that could lose a lock",
+            (
+                "while the server is down, no lock can be acquired or renewed, so held locks may expire. On the "
+                "other hand, there is no failover that could lose a lock"
+            ),
         )
     if hidden and not synchronous and standby_names:
         return unknown(
             check,
             f"{hidden} standbys are connected, but this user may not read whether they are synchronous",
-            "after a failover to an asynchronous standby, the newest locks may be missing",
+            "a failover to an asynchronous standby can lose the newest locks",
             f'GRANT pg_monitor TO "{says["user"]}"',
         )
     if not standby_names or (not synchronous and not hidden):
         return risky(
             check,
             "the standbys are asynchronous",
-            "after a failover, the newest locks may be missing on the new primary. Another client can then acquire "
-            "a lock that is still held; its holder learns of it at the next renewal",
-            "set synchronous_standby_names = 'ANY 1 (*)'. Where double writes would do harm, also check the lease's "
-            "token",
+            (
+                "after a failover, the newest locks may be missing on the new primary. Another client can then "
+                "acquire a lock that is still in use; the first client finds out at its next renewal"
+            ),
+            (
+                "set synchronous_standby_names = 'ANY 1 (*)'. If two writers at once would do harm, also make "
+                "your storage reject writes with an outdated fencing token (lease.token)"
+            ),
         )
     return fine(check, f"{synchronous or hidden} of {count} standbys are synchronous")
 
@@ -160,21 +177,28 @@ def pooler(node: NodeFacts) -> Finding:
         if node.says["ends_with_connection"] == "yes":
             return unsafe(
                 check,
-                "ends_with_connection is used through a connection pooler",
-                "locks are to end when their client's connection ends, but the server only sees the pooler's "
-                "connections",
-                "add ?listen_url= to the URL, with an address of the server itself",
+                "the option ends_with_connection is used through a connection pooler",
+                (
+                    "this option should release a client's locks when the client disconnects. But the server "
+                    "only sees the pooler's connections, so it cannot tell when that happens"
+                ),
+                (
+                    "add ?listen_url= to the URL, with an address that bypasses the pooler, so that each client "
+                    "also has a direct connection to the server"
+                ),
             )
         return note(
             check,
             f"the URL leads to a connection pooler ({kind} mode)",
-            "the server's notifications do not pass it. So waiting clients have to check every 0.2 s whether a lock "
-            "is free, which costs time and queries",
+            (
+                "the server's notifications do not get through the pooler. So waiting clients have to check "
+                "every 0.2 s whether a lock is free, which costs time and queries"
+            ),
             "add ?listen_url= to the URL, with an address of the same database that bypasses the pooler",
         )
     if kind == "none":
         return fine(check, "there is no connection pooler")
-    return fine(check, "there is a connection pooler, and listen_url bypasses it")
+    return fine(check, "there is a connection pooler, but listen_url bypasses it, so notifications still arrive")
 
 
 def rights(node: NodeFacts) -> Finding:
@@ -224,9 +248,10 @@ def timeouts(node: NodeFacts) -> Finding | None:
         return risky(
             "timeouts",
             ", ".join(short),
-            "the server then cancels calls that only wait for the disk or for a busy lock, and also renewals, so "
-            "that leases are lost",
-            f'ALTER ROLE "{node.says["user"]}" SET … = 0 (no limit), or to 5 s or more',
+            ("such a short timeout cancels healthy queries that are waiting for the disk or for a busy lock. "
+"It can also cancel renewals, and then leases are lost"),
+            ('set each of these timeouts to 0 (no limit) or to at least 5 s, with ALTER ROLE '
+f'"{node.says["user"]}" SET <name> = <value>'),
         )  # fmt: skip
     return None
 
@@ -238,7 +263,7 @@ def idle(node: NodeFacts) -> Finding | None:
     return note(
         "idle",
         f"the server closes connections that are idle for {after_s:g} s (idle_session_timeout)",
-        "holdfast then has to connect again, which takes time but costs no lease",
+        "holdfast then has to connect again; that takes time, but no lease is lost",
         f'ALTER ROLE "{node.says["user"]}" SET idle_session_timeout = 0',
     )
 

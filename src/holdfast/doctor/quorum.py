@@ -38,8 +38,11 @@ def duplicates(facts: EngineFacts) -> list[Finding]:
             finding = unsafe(
                 "nodes",
                 "these addresses lead to the same server",
-                "the server would have several votes, so its loss could cost the majority; holdfast refuses this URL",
-                "name a different server for each node",
+                (
+                    "one server would count several times towards the majority that a lock needs, so a single "
+                    "failure could take that majority away; holdfast refuses this URL"
+                ),
+                "list each Redis server only once in the URL",
             )
             found.append(replace(finding, where=where))
     return found
@@ -78,17 +81,25 @@ def mode(node: NodeFacts) -> Finding | None:
 def persistence(node: NodeFacts) -> Finding:
     synced = {"appendonly": "yes", "appendfsync": "always", "no-appendfsync-on-rewrite": "no"}
     if all(node.says.get(name) == value for name, value in synced.items()):
-        return fine("persistence", "every write is on disk before the node confirms it, so cells can be used")
+        return fine(
+            "persistence",
+            "every write is on disk before the node confirms it, so values can be stored with Client.cell()",
+        )
     unread = "appendonly" not in node.says or any(name in node.unread for name in synced)
     return note(
         "persistence",
         "the settings for persistence could not be read"
         if unread
         else "the node does not sync every write to its disk",
-        "locks are safe all the same: a node that has lost its data does not vote until the longest lease has "
-        "ended. But holdfast refuses cells, and if a majority restarts at the same time, it forgets which locks are "
-        "held",
-        "to use cells, set appendonly yes, appendfsync always and no-appendfsync-on-rewrite no on every node",
+        (
+            "locks are still safe: a node that has lost its data grants no locks until all earlier leases have "
+            "expired. But holdfast refuses to store values with Client.cell(). And if a majority of the nodes "
+            "restart together, they forget which locks are held"
+        ),
+        (
+            "to store values with Client.cell(), set appendonly yes, appendfsync always and "
+            "no-appendfsync-on-rewrite no on every node"
+        ),
     )
 
 
@@ -97,7 +108,10 @@ def counts(node: NodeFacts) -> Finding | None:
         return None
     return note(
         "counts",
-        "the node was restarted and does not vote yet",
-        "it may have lost its data, so it first waits until the longest lease has ended. That wait begins when the "
-        "next lock is requested. Until then the quorum has one vote less",
+        "the node was restarted and does not vote on lock requests yet",
+        (
+            "the node may have forgotten locks that are still held, so it waits for the longest TTL that any "
+            "client has used. The next lock request starts that wait. Until the wait is over, the node does not "
+            "count towards a majority"
+        ),
     )

@@ -11,11 +11,12 @@ from .redis_failover import failover_s as failover_s
 from .redis_failover import is_replica, replicas, sentinels, unread_replicas
 
 CLOCK_WHY = (
-    "tokens come from the server's clock. If a replica with another clock takes over, or data is lost, new tokens "
-    "may be lower than old ones. A cell or a fenced resource may then refuse the new holder, or accept a former one"
+    "fencing tokens come from the server's clock. If a replica with another clock takes over, or data is "
+    "lost, new tokens may be lower than old ones. Anything that checks tokens may then refuse a lock's new "
+    "holder, or accept a former one"
 )
 FULL = 0.9
-"""The share of maxmemory in use from which new locks will soon be refused."""
+"""`holdfast doctor` warns once Redis uses this fraction of its maxmemory. A full server refuses new locks."""
 
 LONG_FORK_S = 0.1
 
@@ -87,8 +88,10 @@ def writes(node: NodeFacts) -> Finding | None:
     if "min_slaves_good_slaves" in node.says and present < needed:
         return unsafe(
             "writes",
-            f"the server refuses all writes: min-replicas-to-write is {needed:g}, but only {present:g} replicas keep "
-            "up",
+            (
+                f"the server refuses all writes: min-replicas-to-write is {needed:g}, but only {present:g} "
+                "replicas keep up with it"
+            ),
             "no lock can be acquired, and no lease can be renewed",
             "start replicas, or require fewer; for a server without replicas, set min-replicas-to-write 0",
         )
@@ -110,7 +113,7 @@ def persistence(node: NodeFacts) -> Finding:
         "after a restart, another client can acquire a lock that is still held; its holder learns of it at the next "
         "renewal"
     )
-    fix = "set appendonly yes, appendfsync always, and no-appendfsync-on-rewrite no"
+    fix = "set appendonly yes, appendfsync always, and no-appendfsync-on-rewrite no in redis.conf"
     needed = ("appendonly", *(() if says.get("appendonly") == "no" else ("appendfsync", "no-appendfsync-on-rewrite")))
     if missing := [name for name in needed if name not in says]:
         reason = node.unread.get(missing[0], "the server does not report it")
@@ -125,44 +128,54 @@ def persistence(node: NodeFacts) -> Finding:
             return unsafe(
                 check,
                 "the server stores nothing on disk (appendonly no, save '')",
-                f"{restart}. The contents of all cells are lost",
+                f"{restart}. All values stored through holdfast are lost",
                 fix,
             )
         return unsafe(
             check,
             f"the server has no append-only file, only snapshots (save '{says.get('save', 'could not be read')}')",
-            f"a restart loses all changes since the last snapshot. So {restart}. Cells lose writes that were confirmed",
+            (
+                "a restart loses all changes since the last snapshot, even confirmed writes to stored values. So "
+                f"{restart}"
+            ),
             fix,
         )
     if says.get("aof_last_write_status", "ok") != "ok":
         return unsafe(
             check,
             "the server cannot write its append-only file",
-            "until it can, it refuses writes, so no lock can be acquired; or it accepts them and loses them in a "
-            "restart",
+            (
+                "the server may refuse writes, so that no lock can be acquired. Any writes that it does accept "
+                "are lost in a restart"
+            ),
             "read the server's log, and free space on its disk",
         )
     if says["appendfsync"] == "everysec":
         return risky(
             check,
             "the server syncs its append-only file once a second (appendfsync everysec)",
-            "if the machine crashes, up to two seconds of locks and of writes to cells are lost. Another client can "
-            "then acquire a lock that is still held; its holder learns of it at the next renewal",
+            (
+                "if the machine crashes, the last two seconds of changes to locks and stored values may be lost. "
+                "Another client can then acquire a lock that is still held; the first holder finds out at its "
+                "next renewal"
+            ),
             "set appendfsync always",
         )
     if says["appendfsync"] != "always":
         return risky(
             check,
             f"the server does not sync its append-only file (appendfsync {says['appendfsync']})",
-            "if the machine crashes, about 30 seconds of locks and of writes to cells are lost. Another client can "
-            "then acquire a lock that is still held",
+            (
+                "if the machine crashes, about the last 30 seconds of changes to locks and stored values are "
+                "lost. Another client can then acquire a lock that is still held"
+            ),
             "set appendfsync always",
         )
     if says["no-appendfsync-on-rewrite"] != "no":
         return risky(
             check,
             "the server does not sync writes while it rewrites its append-only file (no-appendfsync-on-rewrite yes)",
-            "if the machine crashes during a rewrite, locks acquired since its start are forgotten",
+            "if the machine crashes during a rewrite, locks acquired since the rewrite began are forgotten",
             "set no-appendfsync-on-rewrite no",
         )
     return fine(check, "every write is on disk before the server confirms it")
@@ -222,9 +235,12 @@ def rights(node: NodeFacts) -> Finding:
             "rights",
             f"the user {node.says['user']} may not run {', '.join(denied.split())} on holdfast's keys",
             "calls that need these commands fail, so locks do not work reliably",
-            "ACL SETUSER … ~holdfast:* resetchannels &holdfast:* +ping +time +scan +eval +evalsha +publish +subscribe "
-            "+unsubscribe +@connection +@keyspace +@string +@hash +@sortedset -@dangerous "
-            "(docs/least-privilege.md lists what other deployments need besides)",
+            (
+                "allow the commands in Redis: ACL SETUSER … ~holdfast:* resetchannels &holdfast:* +ping +time "
+                "+scan +eval +evalsha +publish +subscribe +unsubscribe +@connection +@keyspace +@string +@hash "
+                "+@sortedset -@dangerous (put the user's name for …; some setups need more rights, see "
+                "docs/least-privilege.md)"
+            ),
         )
     return fine("rights", f"the user {node.says.get('user', 'default')} has all the rights that holdfast needs")
 
@@ -235,8 +251,11 @@ def forks(node: NodeFacts) -> Finding | None:
         return None
     return note(
         "forks",
-        f"the server was blocked for {duration(took_s)} when it last forked for a snapshot or a rewrite",
-        "renewals have to wait that long; the suggested ttl_s allows for it",
+        (
+            f"the server was blocked for {duration(took_s)} when it last forked to save a snapshot or rewrite its "
+            "append-only file"
+        ),
+        "lease renewals can be delayed that long; the ttl_s that this report suggests is long enough for that",
         "store less data on this server, or switch transparent huge pages off",
     )
 
@@ -248,7 +267,7 @@ def idle(node: NodeFacts) -> Finding | None:
     return note(
         "idle",
         f"the server closes connections that are idle for {after_s:g} s",
-        "holdfast then has to connect again, which takes time but costs no lease",
+        "holdfast then has to connect again, which takes time, but no lease is lost",
         "set timeout 0",
     )
 

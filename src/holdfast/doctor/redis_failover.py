@@ -46,8 +46,11 @@ def replicas(facts: EngineFacts, node: NodeFacts) -> Finding | None:
             "writes are confirmed before they have reached a replica",
             "after a failover, the newest locks may be missing on the new primary. Another client can then acquire "
             "a lock that is still held; its holder learns of it at the next renewal",
-            "add ?wait_replicas=1 to the URL, and set min-replicas-to-write 1 on the servers. Where double writes "
-            "would do harm, also check the lease's token",
+            (
+                "add ?wait_replicas=1 to the URL, and set min-replicas-to-write 1 on the servers. Where two "
+                "writers at once would do harm, also send the lease's fencing token with each write, and refuse "
+                "writes with an older token"
+            ),
         )
     if "min-replicas-to-write" in node.unread:
         return unknown(
@@ -75,8 +78,10 @@ def unread_replicas(node: NodeFacts) -> Finding | None:
     return unknown(
         "replicas",
         f"the settings of this replica could not be read: {node.unread['settings']}",
-        "if the replica becomes the primary, its settings for persistence and eviction, and its clock, decide how safe "
-        "locks are",
+        (
+            "this replica may become the primary. The safety of locks then depends on its clock, and on its "
+            "persistence and eviction settings"
+        ),
         "run the doctor on a machine that can reach the replica",
     )
 

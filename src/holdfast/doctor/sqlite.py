@@ -9,7 +9,7 @@ LITTLE_BYTES = 64 << 20
 IN_MEMORY = ("tmpfs", "ramfs")
 LONG_LOG_BYTES = 64 << 20
 CORRECTED = ((3, 44, 6), (3, 50, 7))
-"""The first releases of older series of SQLite whose write-ahead log has the correction of 3.51.3."""
+"""SQLite 3.51.3 fixed a bug that can damage a file with a write-ahead log. The fix was backported to these releases."""
 
 
 def judge(facts: EngineFacts) -> list[Finding]:
@@ -32,7 +32,10 @@ def file_system(node: NodeFacts) -> Finding:
         return risky(
             "file system",
             f"the file is in memory ({kind})",
-            "the contents of cells are lost when the machine restarts (held locks end then in any case)",
+            (
+                "stored values are lost when the machine restarts. Locks are not affected, since a restart ends "
+                "them anyway"
+            ),
             "use a path on a disk",
         )
     if not kind:
@@ -53,8 +56,11 @@ def version(node: NodeFacts) -> Finding:
     return risky(
         "version",
         f"SQLite {release} has a known bug that can damage a file with a write-ahead log",
-        "very rarely, if two processes write or empty the log at the same moment, locks or contents of cells are lost",
-        "use a Python with SQLite 3.51.3 or newer (3.50.7 and 3.44.6 have the correction, too)",
+        (
+            "very rarely, locks or stored values are lost when two processes write or run a checkpoint at the "
+            "same moment"
+        ),
+        "use a Python with SQLite 3.51.3 or newer (3.50.7 and 3.44.6 also have the fix)",
     )
 
 
@@ -63,9 +69,9 @@ def writable(node: NodeFacts) -> Finding | None:
         return None
     return unsafe(
         "rights",
-        "this user may not write to the file",
+        "this user may not write to the SQLite file",
         "no lock can be acquired",
-        "use another path, or let the owner of the file change its rights with chmod or chown",
+        "use another path, or ask the file's owner to give this user write permission with chmod or chown",
     )
 
 
@@ -76,7 +82,7 @@ def permissions(node: NodeFacts) -> Finding:
         return risky(
             "permissions",
             f"every user of this machine may write to the file (mode {node.says['mode']})",
-            "any of them can remove or forge locks, and change the contents of cells",
+            "any of them can remove or forge locks, and change stored values",
             "run chmod o-w on the file; to share it with some users, give it a group of its own",
         )
     if open_to_all and not sticky:
@@ -120,9 +126,12 @@ def layout(node: NodeFacts) -> Finding | None:
         return None
     return unsafe(
         "layout",
-        f"the file has the layout {found}, but this release of holdfast needs the layout {node.says['known_layout']}",
+        (
+            f"the file has the layout (storage format) {found}, but this release of holdfast needs the layout "
+            f"{node.says['known_layout']}"
+        ),
         "holdfast refuses to open the file",
-        "use one release of holdfast for all programs that share the file",
+        "use the same release of holdfast in all programs that share the file",
     )
 
 
@@ -130,6 +139,9 @@ def durability(node: NodeFacts) -> Finding:
     return note(
         "synchronous",
         "SQLite does not sync each write to the disk (holdfast sets this for speed)",
-        "after a power failure, the last writes to cells may be missing (held locks end then in any case)",
+        (
+            "after a power failure, the last writes to stored values may be missing. Locks are not affected, "
+            "since a restart ends them anyway"
+        ),
         "if that matters, use Redis with appendfsync always, or PostgreSQL",
     )

@@ -3,8 +3,8 @@
 A renewal starts after about a third of a lease. It must finish before the lease ends, less a margin for clock drift.
 The time needed is one stall of the client, one stall of the server, and the renewal's round trips.
 
-The suggestion allows twice that time. One renewal attempt may use only half of the time left. If its connection is
-dead, a second attempt then still has the other half.
+The suggestion leaves room for two such attempts, because the first may hang on a dead connection. An attempt gives up
+after half of the time that is left.
 """
 
 from __future__ import annotations
@@ -20,11 +20,12 @@ TRIPS = 4
 """How many round trips a renewal may need: to connect, to log in, to renew, and one to spare."""
 
 PAUSE_TIMES, LEAST_PAUSE_S = 10, 1.0
-"""Rare pauses do not show while a process is watched for some seconds. So the longest pause that was seen counts
-tenfold, and as one second at least."""
+"""To suggest a lease length, assume that a process can stall ten times as long as was measured, and for at least one
+second. The measurement takes only seconds, so it misses rare, long stalls.
+"""
 
 REMAINING_SHARE = 1 - DRIFT_SHARE - RENEW_SHARE * (1 + JITTER)
-"""The share of a lease that remains, in the worst case, when its renewal begins."""
+"""The fraction of a lease's duration that is still left, in the worst case, when its renewal begins."""
 
 ROUND_TTLS_S = (0.5, 1, 2, 3, 5, 8, 10, 15, 20, 30, 45, 60, 90, 120, 180, 300, 600)
 LONG_S = 60.0
@@ -43,9 +44,11 @@ class TtlSuggestion(NamedTuple):
     server_pause_s: float
     trips_s: float
     failover_s: float | None
-    """How long a failover of the servers takes; None if there is none."""
+    """The estimated seconds that it takes to replace a failed primary server. None if no
+    automatic failover is known.
+    """
     outlasts_s: float | None
-    """The shortest length of leases that outlasts a failover."""
+    """How many seconds a lease must last to survive a server failover. None if no automatic failover is known."""
 
     def in_words(self) -> str:
         """Return the formula, with the measured values filled in, from which the minimum
@@ -99,8 +102,10 @@ def judge(ttl_s: float, suggestion: TtlSuggestion, least_ttl_s: float, most_ttl_
         found.append(
             risky(
                 check,
-                f"ttl_s={ttl_s:g} is too short: by the measured pauses and round trips, it should be at least "
-                f"{duration(suggestion.least_s)}",
+                (
+                    f"ttl_s={ttl_s:g} is too short: the measured pauses and round trips require at least "
+                    f"{duration(suggestion.least_s)}"
+                ),
                 f"a single pause or broken connection can cost the lease. The minimum is {suggestion.in_words()}",
                 f"use ttl_s={suggestion.ttl_s:g}",
             )
@@ -109,15 +114,19 @@ def judge(ttl_s: float, suggestion: TtlSuggestion, least_ttl_s: float, most_ttl_
         why = "when a holder dies, others have to wait that long until its lock is free"
         found.append(note(check, f"ttl_s={ttl_s:g} is long", why, f"ttl_s={suggestion.ttl_s:g} would be enough"))
     else:
-        found.append(fine(check, f"ttl_s={ttl_s:g} is long enough; {suggestion.ttl_s:g} would be, too"))
+        found.append(fine(check, f"ttl_s={ttl_s:g} is long enough; the suggested value is {suggestion.ttl_s:g}"))
     if suggestion.outlasts_s is not None and ttl_s < suggestion.outlasts_s:
         found.append(
             note(
                 "failover",
-                f"a failover of the servers takes about {duration(suggestion.failover_s or 0)}, which leases of "
-                f"{ttl_s:g} s may not outlast",
-                "leases are then lost in a failover. That is safe: their holders are told, and nobody else gets the "
-                "lock before",
+                (
+                    f"a failover of the servers takes about {duration(suggestion.failover_s or 0)}, so leases of "
+                    f"{ttl_s:g} s may expire during one"
+                ),
+                (
+                    "leases are then lost in a failover. That is safe: a holder is told before anybody else gets "
+                    "its lock"
+                ),
                 f"to keep leases through a failover, use ttl_s={suggestion.outlasts_s:.0f}, or let the servers "
                 "detect a failed primary sooner",
             )

@@ -6,11 +6,16 @@ from ..engines.common.facts import EngineFacts, NodeFacts
 from .findings import Finding, fine, majority, note, number, of_nodes, risky, unknown, unreachable, unsafe
 
 MAX_TICK_MS = 2000
-"""Followers report active sessions to the leader every half tick. holdfast's sessions last longer than their leases,
-which allows for a delay of a second."""
+"""The highest ZooKeeper tickTime that is safe for locks, in milliseconds.
+
+The leader may learn up to half a tick late that a client's session is still active. holdfast's sessions outlast their
+leases by enough to cover a delay of one second.
+"""
 
 FEW_SYNCS = 10
-"""How many batches a server must have written to its log before the absence of syncs means something."""
+"""If a ZooKeeper server has logged this many batches of writes without a single fsync, `holdfast doctor` concludes
+that syncing is switched off.
+"""
 
 WHITELIST_FIX = "set 4lw.commands.whitelist=srvr,conf,mntr on the servers"
 
@@ -84,9 +89,11 @@ def access(facts: EngineFacts) -> list[Finding]:
             unsafe(
                 "chroot",
                 "the chroot in the URL does not exist",
-                "holdfast does not create it, since a misspelt chroot would mean separate locks, and refuses to "
-                "connect",
-                "create it, or remove it from the URL",
+                (
+                    "holdfast refuses to connect. It does not create the chroot, since a misspelt one would mean "
+                    "separate locks"
+                ),
+                "create the chroot node in ZooKeeper, or remove it from the URL",
             )
         )
     if "refused" in facts.says:
@@ -144,8 +151,10 @@ def synced(node: NodeFacts) -> Finding:
         check,
         f"the setting forceSync could not be read: {node.unread.get('forceSync', 'the server does not report it')}",
         why,
-        "check that neither zoo.cfg nor the options of the JVM contain forceSync=no. If 4lw.commands.whitelist "
-        "allows mntr, the doctor can tell after some writes",
+        (
+            "check that neither zoo.cfg nor the options of the JVM contain forceSync=no. Or add mntr to "
+            "4lw.commands.whitelist, and run holdfast doctor again after the server has handled some writes"
+        ),
     )
 
 
@@ -154,7 +163,7 @@ def ticks(node: NodeFacts) -> Finding | None:
         return unknown(
             "limits",
             f"the server's limits for sessions could not be read: {', '.join(node.unread.values())}",
-            "the server may refuse clients with a longer ttl_s",
+            "the server may refuse clients whose ttl_s is too long for its maxSessionTimeout",
             WHITELIST_FIX,
         )
     tick_ms = number(node, "tickTime")

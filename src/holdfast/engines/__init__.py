@@ -32,7 +32,9 @@ STORES = {
     "consul": "consul.ConsulStore",
     "consuls": "consul.ConsulStore",
 }
-"""By the scheme of a URL: the class in `document.stores` that keeps documents there. It is called with the URL."""
+"""Maps a URL scheme, such as "s3", to the class in `document.stores` that talks to that database. The
+class is called with the URL.
+"""
 
 KNOWN_URLS = (
     "memory:// sqlite:///path redis:// rediss:// valkey:// valkeys:// unix:// redis+sentinel:// redis+cluster:// "
@@ -58,7 +60,7 @@ def target_or_default(target: Any) -> Any:
 
 
 MAX_URL_BYTES = 1 << 16
-"""The most bytes in a file that has a URL."""
+"""The server's URL can be read from a file, with ``file:PATH``. This is the maximum size of that file, in bytes."""
 
 
 def read_url(text: str) -> SecretUrl:
@@ -116,8 +118,8 @@ def resolve(target: Any, namespace: str, scope: Scope | None) -> Engine:
     if scope is not None and scopes.index(reach) < scopes.index(scope):
         name = engine.capabilities.engine
         raise Unsupported(
-            f"scope={scope!r} was requested, but the {name} engine cannot share locks beyond one {reach}: use "
-            "the URL of a server, such as redis://host"
+            f"scope={scope!r} was requested, but the {name} engine shares locks only within a single {reach}: "
+            "to share them more widely, use the URL of a server, such as redis://host"
         )
     return engine
 

@@ -27,7 +27,7 @@ CAPABILITIES = Capabilities(
     groups=True,
     survives_restart=False,
     token_survives_failover=True,
-    token_source="the process's clock in µs, or the last token + 1",
+    token_source="the process's clock in µs, or the last fencing token + 1 if that is higher",
     min_ttl_s=0.01,
     max_value_bytes=1 << 30,
 )
@@ -88,7 +88,7 @@ def _same(reply: T) -> T:
 
 
 class MemoryLink:
-    """The connection of one client to locks in the memory of this process, for threads."""
+    """One client's connection to the in-memory backend. This is the blocking version, for threaded code."""
 
     lifeline = None
 

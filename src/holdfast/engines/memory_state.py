@@ -54,7 +54,7 @@ class MemoryState:
     # Callers must hold the mutex `self.lock` while they call any method.
 
     Changes: ClassVar[type[QueueChange]] = QueueChange
-    """The class that decides about queues."""
+    """The class that computes how a lock's queue changes when clients join it, leave it or renew their leases."""
 
     def __init__(
         self,

@@ -14,10 +14,14 @@ from ..model import Claim, Turnstile
 log = get_logger("holdfast.hooks")
 
 ENDS = ("released", "handed_over", "lost", "detached")
-"""The events that end a lease that was held."""
+"""The kinds of event that report the end of a lease.
+
+"handed_over" is a release while another client was waiting. "detached" means that the holder left the lease for
+another process to take over.
+"""
 
 NOT_HELD = ("gave_up", "refused")
-"""The events that end a claim that never became a held lease."""
+"""The kinds of event that report a failed attempt to acquire a lock."""
 
 KINDS = ("waiting", *NOT_HELD, "held", "renewed", "unsure", "wanted", *ENDS)
 
@@ -28,10 +32,6 @@ ONLY_WHILE_HELD = ("renewed", "wanted")
 class Event(NamedTuple):
     """An event in the lifecycle of a lease, as passed to hooks. A lifecycle runs from the first attempt to
     acquire the lease until its end.
-
-    The events come in this order, written as a regular expression:
-    ``waiting? (held (renewed | unsure | wanted)* END | gave_up | refused)``. ``elapsed_s`` is the time since the
-    attempt began or, in the events after ``held``, the time since ``held``.
 
     The values of ``kind``::
 
@@ -47,31 +47,48 @@ class Event(NamedTuple):
         lost         END: the lease ended before its holder released it
         detached     END: the holder let go of the lease without releasing it, for another process to take over
 
+    The events come in the order of this regular expression, where END is any of the last four kinds:
+    ``waiting? (held (renewed | unsure | wanted)* END | gave_up | refused)``.
+
+    ``elapsed_s`` is the time since the attempt began. In the events after ``held``, it is the time since ``held``.
+
     Each lifecycle has exactly one final event. The exceptions are a process that dies and a forked child,
     which report no more events.
 
-    With a sticky lock, the process keeps the lease between uses. Each use is still a lifecycle of its own. Uses of the
-    same lease have the same ``token`` and the same ``claim``, their entry in the lock's queue. A use has no such entry
-    yet while it waits for another thread or task of its own process.
+    With a sticky lock, the process keeps the lease between uses. Each use still has a lifecycle of its own. Uses of the
+    same lease report the same ``token`` and the same ``claim``, which is the lock request on the server. A use that is
+    still waiting for another thread or task of its own process has no request on the server yet.
     """
 
     kind: str
     turnstile: Turnstile
-    """What the lease is for: ``turnstile.kind`` is ``lock``, ``rwlock``, ``semaphore``, ``group`` and so on,
-    ``turnstile.name`` the name, and ``turnstile.address`` both."""
+    """The lock, semaphore or group that the lease is for.
+
+    ``turnstile.kind`` is ``lock``, ``rwlock``, ``semaphore``, ``group`` and so on. ``turnstile.name`` is its name.
+    ``turnstile.address`` combines the two, as in ``lock:invoice``.
+    """
     claim: Claim
-    """The claim: ``claim.id`` identifies it on the engine, and ``claim.weight`` tells readers from writers."""
+    """The client's request for the lock. ``claim.id`` is the id under which the backend stores the request.
+
+    ``claim.weight`` is the number of permits requested. For a read-write lock, it is 1 for a reader
+    and much larger for a writer.
+    """
     token: int
     elapsed_s: float
     engine: str = ""
     """The kind of engine, such as ``redis`` or ``sqlite``."""
     waited: bool = False
-    """Whether this life has had a ``waiting`` event. A hook that counts waiters subtracts one at ``held`` and
-    ``gave_up`` if so."""
+    """Whether this attempt to acquire the lock has reported a ``waiting`` event.
+
+    This helps a hook to count waiters. Add one at ``waiting``. Subtract one at ``held`` or
+    ``gave_up`` if this field is true.
+    """
     why: str = ""
-    """The reason for an ``unsure`` or ``lost`` event, for people."""
+    """A human-readable reason why a renewal failed (event ``unsure``) or why the lease was lost (event ``lost``)."""
     life: int = 0
-    """A number that is the same in all events of one life, and different for each life in this process."""
+    """An id that ties together all events of one acquisition of a lock, from the first attempt to the end of the lease.
+    It is unique within this process.
+    """
 
 
 Hook = Callable[[Event], None]
@@ -111,8 +128,10 @@ class LeaseLife:
         self._delivering = threading.Lock()
 
     def step(self, kind: str, turnstile: Turnstile, claim: Claim, token: int, why: str = "") -> None:
-        """Report an event of this lease to the client's monitoring hooks. ``kind`` names the event,
-        such as "held" or "released".
+        """Report an event of this lease to the client's monitoring hooks.
+
+        ``kind`` names the event, such as "held" or "released". ``turnstile`` is the lock, ``claim`` is the client's
+        request for it, and ``token`` is the fencing token. ``why`` is the reason for a failed renewal or a lost lease.
 
         If another thread is already delivering this lease's events, the event is queued for that thread to deliver.
         """

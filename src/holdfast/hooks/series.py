@@ -12,13 +12,19 @@ BUCKETS_S = (
     *(0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5),
     *(1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0),
 )
-"""The bounds of the histograms' buckets in seconds, from an uncontended lock to a long job."""
+"""The bucket bounds, in seconds, for the histograms of how long locks are waited for and held.
+
+The smallest suits acquiring a free lock, and the largest suits holding a lock for a long job.
+"""
 
 MAX_LABELS = 200
 OTHER = "other"
 
 Label = Callable[[str], str]
-"""A function that turns the name of a lock into one of few labels, such as ``lambda name: name.partition(":")[0]``."""
+"""A function that maps a lock's name to a label for its metrics, such as ``lambda name: name.partition(":")[0]``.
+
+It should return only a few distinct labels, because each label creates its own time series.
+"""
 
 Key = tuple[str, ...]
 

@@ -31,7 +31,9 @@ log = get_logger("holdfast.celery")
 OnBusy = Literal["retry", "skip", "wait"]
 
 SLACK_S = 1.0
-"""How many seconds a task waits beyond the end of the lease that a dead worker left."""
+"""A safety margin, in seconds, for a Celery task that waits for a dead worker's lock to expire. It is added to the
+time that the lock has left.
+"""
 
 _lease: ContextVar[Lease | None] = ContextVar("holdfast_lease", default=None)
 

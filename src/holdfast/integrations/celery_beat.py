@@ -42,9 +42,8 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
 
     - ``holdfast_url``: the server for the election. The default is the environment variable HOLDFAST_URL.
     - ``holdfast_beat``: the name of the election. The default is ``celery-beat:`` plus the application's name.
-    - ``holdfast_beat_ttl_s``: the seconds until a dead leader is replaced. The default is 15.
-
-    On a backend with sessions, such as ZooKeeper, the last default follows from the session timeout instead.
+    - ``holdfast_beat_ttl_s``: the seconds until a dead leader is replaced. The default is 15. On a backend with
+      sessions, such as ZooKeeper, it is derived from the session timeout instead.
     """
 
     def __init__(self, app: Any, **options: Any) -> None:
@@ -120,8 +119,8 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         if not self._ticking and self._leadership is not None:
             leadership, self._leadership = self._leadership, None
             with contextlib.suppress(HoldfastError):
-                # Do not save the schedule here. The shutdown may have kept a task from being sent, and a save
-                # could record that task as sent.
+                # Resign without saving Celery beat's schedule. The shutdown may have interrupted the sending of a task,
+                # and a save could wrongly mark that task as sent.
                 leadership.resign()
 
     def _on_hand_over(self, request: HandOverRequest) -> None:
@@ -140,7 +139,9 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
 
     def _campaign(self) -> None:
         """Wait until this scheduler is elected, and continue the schedule where the last leader stopped."""
-        log.info("Celery beat stands by, and sends no tasks until it is elected the leader of %s", self._election.name)
+        log.info(
+            "Celery beat is on standby, and sends no tasks until it wins the leader election %s", self._election.name
+        )
         leadership = self._election.campaign(timeout_s=self.max_interval)
         cell = self._client.cell(f"{self._election.name}/schedule").open(leadership)
         self._written = {name: (count, at) for name, (count, at) in json.loads(cell.value or b"{}").items()}

@@ -76,8 +76,8 @@ def client(connection: HTTPConnection) -> aio.Client:
         ) from None
 
 
-# Mark `client` as a coroutine function. Otherwise FastAPI would call it in its thread pool, where it would have to
-# queue behind blocking handlers. This works because the client that it returns is awaitable.
+# Mark the function `client` as async. Otherwise FastAPI would call it in a thread pool, where it would queue behind
+# blocking handlers. FastAPI will now await the function's result, which works because an `aio.Client` is awaitable.
 if sys.version_info >= (3, 12):
     inspect.markcoroutinefunction(client)
 else:

@@ -21,13 +21,19 @@ STDOUT, STDERR = 1, 2
 PIECE_BYTES = 1 << 16
 
 PIPE_BYTES = 1 << 20
-"""The most bytes that a pipe holds, if a command has enlarged it."""
+"""The largest capacity that a pipe is assumed to have, in bytes, even if a child process enlarges it. Reading this much
+is enough to drain a full pipe.
+"""
 
 LEFT_S = 0.2
-"""How long to wait for processes that a command has left behind. Some end soon, such as those of bash for ``>(…)``."""
+"""How many seconds to wait, after a command has ended, for its background processes to finish writing output. Some need
+only a moment, such as bash's process substitution ``>(…)``.
+"""
 
 POLL_MS = 200
-"""How often the copying thread checks whether it is still needed."""
+"""The poll timeout, in milliseconds, of the thread that copies a command's output from pipes to files. After each poll,
+the thread checks whether it can exit.
+"""
 
 
 class CapturedStream:
@@ -105,8 +111,8 @@ class CapturedOutput:
                 self._files = files.pop_all()
         except (OSError, RuntimeError) as error:
             raise HoldfastError(
-                f"the output of CMD cannot be captured ({error}): use fewer --workers, because each worker "
-                "needs open files and a thread"
+                f"the output of your command cannot be captured ({error}): use fewer --workers, because each "
+                "worker needs open files and a thread"
             ) from error
 
     def settle(self) -> bool:

@@ -1,4 +1,4 @@
-"""Reads the output of the command that a batch job runs for its input items, so that it can be stored as their result.
+"""Collects what a batch job's command prints, and splits it into one result per input item.
 
 Up to 4 KiB are kept for each item.
 """
@@ -82,8 +82,10 @@ def collect(pipe: IO[bytes], items: int, has_ended: Callable[[], bool]) -> tuple
     if printed == items:
         return tuple(outputs), tuple(cut), ""
     start = f", beginning with {outputs[0][:100]!r}" if outputs else ""
-    problem = f"it printed {count(printed, 'line')} for {items} items{start}, so the output of each item is unknown"
-    return (), (), f"{problem}; with --batch, --collect needs one line for each"
+    problem = (
+        f"it printed {count(printed, 'line')} for {items} items{start}, so the lines cannot be matched to the items"
+    )
+    return (), (), f"{problem}; with --batch, --collect needs one line for each item"
 
 
 def _shortened(output: bytes) -> tuple[str, bool]:

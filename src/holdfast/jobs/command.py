@@ -22,7 +22,9 @@ from .items import ARGUMENT_BYTES
 from .shell_code import PLAIN, protected
 
 SPARE_BYTES = 4096
-"""How much of the system's limit for arguments is left free: POSIX recommends it, and scripts need it for ``#!``."""
+"""How many bytes of the system's maximum command-line length are left unused. POSIX recommends such a margin, and a
+script needs room for the interpreter in its ``#!`` line.
+"""
 
 MOST_BYTES = 2 << 20
 """The most bytes that one command gets, however high the system's limit is."""
@@ -62,9 +64,8 @@ class JobCommand:
         inside = next((argument for argument in self.argv if "{}" in argument and argument != "{}"), None)
         if self.batch > 1 and inside is not None:
             raise Misuse(
-                f"the argument {inside!r} can take one item only, not a batch, because it combines the "
-                f"placeholder '{{}}' with other text: leave --batch out, or write '{{}}' as an argument of "
-                "its own"
+                f"the argument {inside!r} can take one item only, since it has other text around the "
+                f"placeholder '{{}}': leave --batch out, or write '{{}}' as an argument of its own"
             )
 
     @cached_property
@@ -82,9 +83,9 @@ class JobCommand:
         for number, argument in enumerate(argv):
             if number in only_plain and not all(map(PLAIN.fullmatch, lines)):
                 raise Misuse(
-                    "this item contains special characters, and the shell in CMD would read it as code: pass "
-                    "the placeholder '{}' as an argument of its own, as in sh -c 'gzip \"$1\"' sh {}; "
-                    "through ssh, only items without special characters are safe"
+                    "this item contains special characters, and the shell in your command would read it as "
+                    "code. Pass the placeholder '{}' as an argument of its own, as in: sh -c 'gzip \"$1\"' "
+                    "sh {}. Through ssh, only items without special characters are safe"
                 )
             found += lines if argument == "{}" else [os.fsencode(argument).replace(b"{}", lines[0])]
         return found

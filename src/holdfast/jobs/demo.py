@@ -36,10 +36,12 @@ from .results import completions
 PROGRAM = (sys.executable, "-m", "holdfast")
 WORKERS = (1, 2, 3, 4)
 KILLED, PAUSED = 2, 3
-"""The numbers of the workers that are killed and paused."""
+"""The ids of the worker that the demo kills and of the worker that it pauses."""
 
 KILL_AT, PAUSE_AT = 0.20, 0.40
-"""The shares of the files that are recorded when a worker is killed, and when one is paused."""
+"""When the demo injects its faults, as fractions of all files. It kills a worker once `KILL_AT` of the files are done,
+and pauses another at `PAUSE_AT`.
+"""
 
 TTL_S = 2.0
 BATCH = 16
@@ -70,13 +72,15 @@ class DemoReport:
     """The result of the demo, in which several workers compute the digests of many files."""
 
     events: list[tuple[float, int, str]] = field(default_factory=list[tuple[float, int, str]])
-    """For each event the seconds since the start, the number of files that were done, and a text."""
+    """The demo's timeline. Each entry is (seconds since the start, number of files hashed so far,
+    description of the event).
+    """
     files: int = 0
     recorded: int = 0
     workers: dict[int, dict[str, Any]] = field(default_factory=dict[int, dict[str, Any]])
     """The summary of each worker, by its number."""
     checks: list[tuple[str, str, bool]] = field(default_factory=list[tuple[str, str, bool]])
-    """For each check what must be true, what was found, and whether it is true."""
+    """The demo's final checks. Each entry is (what was expected, what was found, whether the check passed)."""
     seconds: float = 0.0
 
     @property
@@ -86,11 +90,11 @@ class DemoReport:
 
 
 def run(engine: str | None, tell: Callable[[float, int, str], None], spoil: bool = False) -> DemoReport:
-    """Run a demo job that is completed although one worker is killed and another paused.
+    """Run a demo that shows how a batch job survives one killed worker and one paused worker.
 
-    ``engine`` is a URL; the default is an SQLite file in a temporary folder. ``tell`` is called with each event when it
-    happens. ``spoil`` makes one result wrong, to show that the checks find it. Raises `DemoFailed`, `Unsupported` or
-    `Unavailable`.
+    ``engine`` is the backend's URL; the default is an SQLite file in a temporary folder. ``tell`` is called with each
+    event when it happens. ``spoil`` makes one result wrong, to show that the checks find it. Raises `DemoFailed`,
+    `Unsupported` or `Unavailable`.
     """
     if not hasattr(signal, "SIGSTOP") or shutil.which("sh") is None:
         raise Unsupported("the demo needs a system with SIGSTOP, to pause a process, and with a shell called sh")
@@ -174,7 +178,7 @@ class _Demo:
         self.workers[KILLED].send_signal(signal.SIGKILL)
         self.workers[KILLED].wait()
         (self.folder / f"gate.{KILLED}").unlink()
-        self.event(f"worker {KILLED} is killed (SIGKILL) while it hashes up to {BATCH} files")
+        self.event(f"worker {KILLED} is killed (SIGKILL) in the middle of a batch of up to {BATCH} files")
 
         self._until(f"{PAUSE_AT:.0%} of the files are recorded", lambda: self._reached(PAUSE_AT))
         self._pause(self.workers[PAUSED])
@@ -182,22 +186,22 @@ class _Demo:
         # worker itself is paused, so it cannot record the result.
         (self.folder / f"gate.{PAUSED}").unlink()
         self.event(
-            f"worker {PAUSED} is paused (SIGSTOP) before it records results, until its lease of {TTL_S:g} s is over"
+            f"worker {PAUSED} is paused (SIGSTOP) with unsaved results, for longer than its lease of {TTL_S:g} s"
         )
 
         self._until("the other workers have recorded all files", lambda: self._count() == len(files))
-        self.event(f"workers 1 and 4 have recorded the rest, with the files of workers {KILLED} and {PAUSED}")
+        self.event(f"workers 1 and 4 have hashed all remaining files, including those of workers {KILLED} and {PAUSED}")
         self.workers[PAUSED].send_signal(signal.SIGCONT)
-        self.event(f"worker {PAUSED} wakes and tries to record its late results")
+        self.event(f"worker {PAUSED} wakes and tries to record its results, although its lease has expired")
         self._until("all workers have ended", lambda: all(one.poll() is not None for one in self.workers.values()))
         for number, worker in self.workers.items():
             self.report.workers[number] = self._summary(number, worker)
         self.event("all other workers have finished")
         if spoil:
             self._spoil()
-            self.event("one record is overwritten with a wrong digest, which the checks should find")
+            self.event("one file's stored digest is made wrong on purpose, which the checks should find")
         expected = digests(files)
-        self.event("all files are hashed once more in one process, to compare")
+        self.event("all files are hashed once more in one process, to verify the workers' results")
         records = list(completions(self.records))
         self.report.recorded = len(records)
         self.report.checks = audit(expected, records, self.report.workers)
@@ -301,8 +305,8 @@ class _Demo:
         """Corrupt one of the file digests that the demo's workers have stored, to show that the demo's final
         check detects a wrong result.
         """
-        # To overwrite a stored digest, this process must own the partition of the job that contains it. So it joins
-        # the job as a worker first.
+        # The job's results are split into partitions, and only a partition's owner may write to it. So join the job as
+        # a worker, and wait to own them all.
         state = self.records.existing_state()
         with self.records.members(state).join() as share:
             self._until("this process owns all partitions", lambda: len(share.owned) == state.partitions)

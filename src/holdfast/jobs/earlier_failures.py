@@ -16,8 +16,9 @@ from .state import JobState
 class ItemAction(Enum):
     """What to do with an item of a batch job: run it, wait, or leave it out.
 
-    Only items that failed in an earlier run wait or are left out. The user may have removed such an item from the input
-    before running the job again. It waits until all input has been read, and is left out if it is no longer there.
+    `WAIT` and `LEAVE_OUT` apply only to items that failed in an earlier run. Such an item is retried only if
+    the user supplies it again. `WAIT` means that the new input is still being read. `LEAVE_OUT` means that the
+    item was not in the new input.
     """
 
     RUN = 1
@@ -28,8 +29,8 @@ class ItemAction(Enum):
 class EarlierFailures:
     """The policy that decides whether to retry an item that failed in an earlier run of a batch job.
 
-    The item is skipped if the user has since removed it from the input. Several processes can each supply a part of the
-    input. So the item has to wait until all of them have finished doing that.
+    The item is retried only if it is also in the current run's input. Any of the job's processes may supply it. So the
+    decision is postponed until every process has read all of its input.
     """
 
     def __init__(self) -> None:
@@ -45,35 +46,35 @@ class EarlierFailures:
 
     @property
     def are_decided(self) -> bool:
-        """Whether it is known which of the batch job's previously failed items to retry.
+        """Whether the list of previously failed items to skip in this batch job is final.
 
-        This is True after `decide`. It becomes False again when a process starts to add more input, since that
-        input may contain such items.
+        `decide` makes this True. `wait` makes it False again when more input arrives, since the user may be
+        resubmitting a failed item.
         """
         return self._unlisted is not None
 
     def wait(self) -> None:
-        """Hold back the batch job's previously failed items until `decide` is called.
+        """Make the batch job's previously failed items wait. None is retried or skipped until
+        `decide` has chosen which to skip.
 
-        Call this while any process is still adding input. An item is retried only if the input still contains it,
-        and that is not known yet.
+        Call this while any process is still adding input. A failed item is retried only if it turns up in that input.
         """
         self._unlisted = None
 
     def decide(self, notes: JobNotes, state: JobState) -> None:
-        """Determine which previously failed items of a batch job to skip. An item is skipped if it
-        is no longer in the input.
+        """Settle which previously failed items of a batch job to skip: those that the user has removed from the input.
 
-        Call this once all processes have finished adding their input. ``notes`` is the record on the server that lists
-        the missing items. That list counts only if it was written in the current run, according to the job's ``state``.
+        Call this once all processes have finished adding their input. ``notes`` has the list of removed items, as
+        stored on the server. ``state`` identifies the job's current run. A list from an earlier run is ignored.
         """
         self._unlisted = notes.left_out(state)
 
     def action(self, item: JobItem) -> ItemAction:
         """Return what to do with a batch job's ``item``: run it now, wait, or leave it out.
 
-        An item that has never failed is run. An item that failed in an earlier run waits until all input has been read.
-        It is then run if the input still contains it, and left out otherwise.
+        An item that has never failed is run. An item that failed in an earlier run is still stored on the
+        server. It waits until the current run's input has been read. It is then run if the user has supplied it
+        again, and left out otherwise.
         """
         if self._notes is None or not (item.failed or item.id in self._notes.failed):
             return ItemAction.RUN

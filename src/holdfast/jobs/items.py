@@ -19,18 +19,27 @@ from ..errors import Misuse
 T = TypeVar("T")
 
 LINE_BYTES = 1 << 18
-"""The longest line. Linux accepts half as much in one argument of a command, and every engine can store this much."""
+"""The maximum length of a batch job's input line, in bytes. Every backend can store this much, and it is twice what
+Linux allows in one command-line argument.
+"""
 
 BLOCK_ITEMS = 1000
 BLOCK_BYTES = 1 << 18
-"""The largest block: so many items, or about so many bytes. Items are published and read in blocks."""
+"""A batch job's items are uploaded and read in blocks. A block holds at most `BLOCK_ITEMS` items, and at most
+about `BLOCK_BYTES` bytes.
+"""
 
 ARGUMENT_BYTES = 9
-"""What the system needs for an argument beside its text: the address of the text, and a NUL byte at its end."""
+"""The overhead of each command-line argument, in bytes: an 8-byte pointer and a terminating NUL. It counts towards the
+system's limit on command-line length.
+"""
 
 NEWER_BLOCK = b"upgrade-this-holdfast:-the-job-has-names-with-line-ends"
-"""The start of a block with items that have newlines. Releases that cannot read such a block try to convert this text
-to a number, so they stop before they run anything of the block, and their error message shows the text."""
+"""A marker at the start of a stored group of job items, used if any item contains a newline.
+
+Old versions of holdfast cannot read that format. They try to parse the marker as a number, and fail before running any
+of these items. Their error message quotes the marker, which tells the user to upgrade.
+"""
 
 
 class JobItem(NamedTuple):

@@ -62,9 +62,9 @@ class JobCheck:
         return not is_idle
 
     def _is_idle(self) -> bool:
-        """Return whether this process has nothing to do.
+        """Return whether this process has nothing to do for the batch job.
 
-        That is so if the batch job is finished or empty, and already has every item that the user gave to this process.
+        That takes two things: the job has no items left to run, and this process brings no new ones.
         """
         state = self._seen = self._records.state()
         if state is None:
@@ -85,10 +85,10 @@ class JobCheck:
         return True
 
     def _input_has_skipped_items(self) -> bool:
-        """Return whether the user has put a skipped item back into the input.
+        """Return whether this process's input contains an item that the batch job skipped earlier.
 
-        A batch job skips an item that failed and was then removed from the input. This method looks for such
-        items in this process's input.
+        For example: an item fails in run 1. The user leaves it out of run 2, so the job marks it as skipped. If the
+        user supplies it again in run 3, this returns True.
         """
         return self._given.is_complete and any(
             record["attempts"] == 0 and self._given.has(one.id) for one, record in dead_items(self._records)
@@ -101,14 +101,14 @@ class JobCheck:
         until = monotonic() + self._settings.wait_s
         if self._settings.wait_s > 0:
             self._tell(
-                f"waiting for another process to add items to job {self._records.job!r} (--wait sets the time limit)"
+                f"job {self._records.job!r} has nothing to run: waiting for another process to add items "
+                "(--wait sets how long)"
             )
         while wait_for_others(self._records, self._seen, until, self._wake, self._is_interrupted):
             if not self._is_idle():
                 return True
             if self._summary.status != "nothing to do":
-                # The awaited items did arrive, but other processes have already run them all.
-                # Nothing is left to wait for.
+                # Another process added items to the job, and they have all been run already. So stop waiting.
                 break
         return False
 
@@ -120,10 +120,12 @@ class JobCheck:
         summary.status = "finished before" if counters.items else "nothing to do"
         summarize(summary, self._records, state, counters, self._given.has if self._given else None)
         if self._settings.again and not self._given:
-            summary.why = "nothing was run or deleted: --again was given no items"
+            summary.why = (
+                "nothing was run or deleted: --again replaces the job's old results, and needs input items to do so"
+            )
         elif counters.items:
             is_another = self._records.notes(state).has_other_command(self._command.digest)
             by_whom = ", by another CMD" if is_another else ""
             done = count(counters.done, "item was", "items were")
             failed = f", and {summary.failed} failed" if summary.failed else ""
-            summary.why = f"nothing was run: {done} done before{by_whom}{failed}; --again runs all"
+            summary.why = f"nothing was run: {done} done before{by_whom}{failed}; use --again to rerun the whole job"

@@ -17,7 +17,7 @@ from ..thread_queue import longest_sleep_s
 from .items import InputFingerprint, JobItem, blocks, check_line, id_range, identity
 
 CACHE_KIB = 16_000
-"""How much of a member's input SQLite keeps in memory."""
+"""The size of SQLite's memory cache, in KiB, for the temporary database that buffers a batch job's input lines."""
 
 TABLES = """
 CREATE TABLE item (id BLOB PRIMARY KEY, occurrence INTEGER, line BLOB, position INTEGER) WITHOUT ROWID;
@@ -206,8 +206,8 @@ class JobInput:
                 return
             yield from rows
 
-    # The following methods support uploading the items to the shared job incrementally, while more
-    # input is still being read.
+    # The methods below track which of a batch job's input items have been uploaded to the server. This lets the upload
+    # begin while input is still being read.
 
     def unpublished(self, partitions: int) -> list[int]:
         """Return the numbers of the job's partitions that still have input items to upload to the server.

@@ -34,13 +34,19 @@ log = get_logger("holdfast.each")
 
 LOOK_MIN_S = 0.05
 LOOK_MAX_S = 1.0
-"""The shortest and the longest pause between two looks at the whole job. The pause is short after a change."""
+"""A worker process polls the server for its batch job's progress every `LOOK_MIN_S` to `LOOK_MAX_S` seconds. The
+interval grows while the job makes no progress.
+"""
 
 LOOK_SHARE = 0.1
-"""The largest share of the time that a member spends on looking at the whole job."""
+"""The largest fraction of its time that a worker process may spend polling the server for its batch job's progress. If
+polls are slow, it polls less often.
+"""
 
 REVOKE_TIMEOUT_S = 1e8
-"""How long a partition is kept until its commands have ended: in practice for ever, since a command may take days."""
+"""How many seconds a process may take to finish its running commands, when it must hand part of a batch job over to
+another process. This is practically unlimited, since a command may take days.
+"""
 
 
 class JobMember:
@@ -158,8 +164,8 @@ class JobMember:
             self._runner.earlier.load(notes)
             if before.done and notes.has_other_command(self._command.digest):
                 self._tell(
-                    f"this job was started with another CMD, and {before.done} items are already done; your CMD "
-                    "runs only for those that are left"
+                    f"an earlier run of this job used a different command, and {before.done} items are "
+                    "already done; your command runs only for those that are left"
                 )
             for thread in threads:
                 _start(thread)
@@ -177,14 +183,15 @@ class JobMember:
         state = self._partitions.state
         counters = self._records.count(state)
         if self._summary.status == "finished" and self._runner.is_unused and counters == before:
-            # Nothing was run and no counter changed, so the job was already finished before this process joined. That
-            # only became clear after joining, when the input turned out to contain no new items.
+            # This process ran nothing, and the job's counters did not change. So the job was already finished, and this
+            # process's input added no new items.
             self._check.report_finished(state, counters)
         else:
             summarize(self._summary, self._records, state, counters)
 
     def _note_failures(self) -> None:
-        """Save on the server which failed items have stopped the batch job, unless they are already saved.
+        """Save the ids and exit codes of the items whose failure stopped the batch job, unless
+        the server already has them.
 
         These items stay queued in the job. If the user removes them from the input, this record
         lets a later run skip them.
@@ -237,8 +244,8 @@ class JobMember:
                 if monotonic() > answered + OUTAGE_S:
                     raise
                 self._tell(
-                    "the server does not answer; this process keeps working and will ask again for the job's "
-                    f"progress: {trouble}"
+                    f"the server does not answer a request for the job's progress ({trouble}); this process "
+                    "keeps working and will ask again"
                 )
                 delay_s = LOOK_MAX_S
             rest_s = (monotonic() - began) * (1 / LOOK_SHARE - 1)
@@ -259,8 +266,8 @@ class JobMember:
         if state.generation != before.generation:
             if not self._publisher.is_done:
                 raise HoldfastError(
-                    f"job {self._records.job!r} was started again by another process before this one had "
-                    "finished submitting its input: run this command again"
+                    f"job {self._records.job!r} was started again by another process while this process was "
+                    "still submitting its input: run this command again"
                 )
             return None
         if state.session == before.session and state.stop:
@@ -310,15 +317,15 @@ class JobMember:
         ``known`` is an earlier result of this method, or None. Partitions that were already finished in
         ``known`` are not read again.
 
-        The counters may show that a partition has new items, or that the server has lost some of its results. If this
-        process owns that partition, it is reloaded.
+        As a side effect, reload any partitions that this process owns and that turn out to be out of date. A partition
+        is out of date if it has new items, or if the server has lost some of its results.
         """
         done_here = {part: part.done for part in list(self._partitions.owned.values())}
         self._counters = counters = self._records.count(self._partitions.state, known)
         self._most_items = max(self._most_items, counters.items)
         for part, done in done_here.items():
             if counters.counters[part.partition].done < done:
-                # The engine counts fewer completed items than this process has recorded, so it must
+                # The server reports fewer completed items than this process has saved there. So the server must
                 # have restarted with old data.
                 self._partitions.discard(part)
         for partition in counters.unfinished:

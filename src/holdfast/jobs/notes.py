@@ -1,9 +1,9 @@
-"""Extra data that the processes of a batch job store on the server, next to the job's main state.
+"""Defines `JobNotes`, extra data that a batch job stores on the server next to its main state.
 
-It records which command the job was started with, and which items have failed. It also lists the failed items that are
-skipped because the user removed them from the input.
+The notes record the job's command and its failed items. They also say which of those items not to retry, because the
+user has removed them from the input.
 
-Older releases of holdfast neither read nor change this data.
+Older versions of holdfast neither read nor change the notes.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import NamedTuple
 from .state import JobState
 
 MOST_IDS = 2000
-"""How many items a list in the notes has, at most."""
+"""The most ids of failed items that a batch job stores in each of `JobNotes.failed` and `JobNotes.unlisted`."""
 
 
 class JobNotes(NamedTuple):
@@ -27,13 +27,21 @@ class JobNotes(NamedTuple):
 
     generation: int
     command: str = ""
-    """The digest of the command with which this generation began; empty if an older release began it."""
+    """A hash of the command with which the job was last started from scratch. It is empty if an older version
+    of holdfast started the job.
+    """
     failed: Mapping[str, int] = {}
-    """The items that have stopped the job, by id, with their exit codes."""
+    """Maps the id of a failed item to its command's exit code. Only failures that made the
+    whole job stop are listed.
+    """
     session: int = 0
-    """The session in which ``unlisted`` was written."""
+    """The number of the job run that wrote the list of items to skip, the field ``unlisted``.
+    Other runs ignore that list.
+    """
     unlisted: tuple[str, ...] | None = None
-    """The ids of failed items that are in no input of this session; None if no input was compared yet."""
+    """The ids of previously failed items to skip, because the user did not supply them again in this run of the job.
+    None means that no process has checked its input for them yet.
+    """
 
     @staticmethod
     def load(data: bytes | None, state: JobState) -> JobNotes:
@@ -57,7 +65,7 @@ class JobNotes(NamedTuple):
         return JobNotes(state.generation)
 
     def dump(self) -> bytes:
-        """Encode this record of a job's command and failed items as JSON for storage."""
+        """Serialize these job notes to JSON bytes, for storing on the server."""
         return json.dumps(self._asdict()).encode()
 
     def has_other_command(self, command: str) -> bool:
@@ -69,30 +77,28 @@ class JobNotes(NamedTuple):
         return self.command not in ("", command)
 
     def left_out(self, state: JobState) -> frozenset[str]:
-        """Return the ids of the items that the current run of a batch job skips.
+        """Return the ids of the previously failed items that the current run of a batch job must not retry.
 
-        These items failed in an earlier run, and the user has since removed them from the input.
+        The server still stores these items, but the user has removed them from the input.
         """
         return frozenset(self.unlisted or ()) if self.session == state.session else frozenset()
 
     def with_failures(self, codes: Mapping[str, int]) -> JobNotes:
-        """Return a copy of this object that also lists the items in ``codes`` as having failed
-        and stopped the batch job.
+        """Return a copy of these batch job notes with more failed items added.
 
-        ``codes`` maps each item's id to the exit code of its command.
+        ``codes`` maps each item's id to the exit code of its command. Pass only failures that made the job stop.
         """
         return self._replace(failed=dict(list({**self.failed, **codes}.items())[-MOST_IDS:]))
 
     def compared(self, session: int, dead: Iterable[str], is_wanted: Callable[[str], bool]) -> JobNotes:
-        """Work out which failed items of a batch job to skip. Return a copy of this object with their ids
-        in the field ``unlisted``.
+        """Return a copy of these batch job notes with an updated list of the failed items to
+        skip (the field ``unlisted``).
 
-        The candidates are the items that stopped the job, and the ids in ``dead``, the job's dead-letter
-        list. ``is_wanted(id)`` returns whether this process wants to retry an item, usually because the
-        item is still in its input.
+        The list starts with all failed items: those in ``self.failed``, and the ids in ``dead``, the job's dead-letter
+        list. Each process of the job then calls this in turn on the stored notes. It crosses off the items that it
+        wants to retry, for which ``is_wanted(id)`` is true. What remains is skipped.
 
-        Each process calls this with the same ``session``, the number of the job's current run. An item is skipped only
-        if none of them wants to retry it.
+        ``session`` is the number of the job's current run. A new number starts a new list.
         """
         if self.session == session and self.unlisted is not None:
             candidates = self.unlisted

@@ -27,7 +27,7 @@ RESEND_S = 0.3
 """How long to wait before another request is sent to an engine that does not answer."""
 
 WRITE_ITEMS = 500
-"""How many completions are recorded in one request, at most."""
+"""The most completed job items that are saved to the server in one request."""
 
 WAITING = 1000
 """How many failed items may wait for their next try before no more items are loaded."""
@@ -36,14 +36,15 @@ WAITING = 1000
 class OwnedPartition:
     """The state of one partition of a batch job's items, while this process owns that partition.
 
-    The methods `load`, `record`, `fail` and `hand_over` talk to the server, and do their own locking. For all other
-    methods and attributes, the caller must hold the lock of the `OwnedPartitions` object that contains this partition.
+    The methods `load`, `record`, `fail` and `hand_over` talk to the server, and are thread-safe. For all other
+    methods and attributes, the caller must hold a mutex. That mutex belongs to the registry of all this process's
+    partitions, `OwnedPartitions`.
     """
 
     def __init__(self, records: JobRecords, partition: int, lease: Lease, owner: str) -> None:
         self.partition = partition
         self.lease = lease
-        self.active = 0  # how many threads run or load items of this partition
+        self.active = 0  # how many worker threads are busy with this partition
         self.loading = False
         # This is set once this process has lost the partition or is giving it up. No more of its
         # items may be started then.
@@ -66,7 +67,7 @@ class OwnedPartition:
 
     @property
     def lost(self) -> bool:
-        """Whether this process no longer owns the partition, because its lease was lost or released."""
+        """Whether this process's lease on the partition has ended, for any reason. A deliberate release counts too."""
         return self.lease.state in ("LOST", "RELEASED")
 
     @property
@@ -78,9 +79,10 @@ class OwnedPartition:
 
     @property
     def is_open(self) -> bool:
-        """Whether this process has registered with the server as the writer of this partition's results.
+        """Whether this process is ready to save results for this partition of a batch job.
 
-        The first call of `load` that finds stored items does that. No results can be recorded before.
+        To save results, it must first register with the server as their only writer. `load` registers it as soon as
+        the partition has any items.
         """
         return self._opened is not None
 
@@ -94,29 +96,31 @@ class OwnedPartition:
         return not (self._fresh or self._retries or self.active) and self.load_at == NEVER_S
 
     def due_at(self, count: int) -> float:
-        """Return the `time.monotonic` time at which a worker thread next has to load items of this
-        partition or retry a failed one.
+        """Return the `time.monotonic` time at which this partition of a batch job next needs a worker thread.
 
-        Loading is needed only when fewer than ``count`` items are queued in memory.
+        The thread would either retry a failed item, or fetch more items from the server. Fetching is needed only when
+        fewer than ``count`` items are queued in memory.
         """
         load_at = self.load_at if self.needs_block(count) else NEVER_S
         return min(load_at, self._retries[0][0] if self._retries else NEVER_S)
 
     def needs_block(self, count: int) -> bool:
-        """Return whether to fetch more of this partition's job items from the server.
+        """Return whether to fetch another block of this partition's job items from the server.
 
-        That is so if fewer than ``count`` items are queued in memory and no fetch is in progress. Fetching also pauses
-        while `WAITING` or more failed items are waiting for a retry.
+        The answer is yes if fewer than ``count`` items are queued in memory and no fetch is in progress. It is always
+        no while too many failed items await a retry; the constant `WAITING` is the limit.
         """
         return not self.loading and len(self._fresh) < count and len(self._retries) < WAITING
 
     def take(self, count: int, room: int, now: float) -> tuple[list[JobItem], int]:
-        """Take up to ``count`` items to pass to one run of the job's command. Return the items and
-        a number of earlier tries.
+        """Take up to ``count`` items for one run of the job's command. Return the items, and how many
+        times they were already tried.
 
-        An item that failed before is returned alone, so that it cannot make other items fail. For new items,
-        the number of tries is 0. Several are returned only if they fit into ``room`` bytes of the command
-        line (see `JobCommand.room`).
+        A failed item comes first if its retry is due by the time ``now``. It is returned alone, so that it
+        cannot make other items fail.
+
+        Otherwise return new items, with 0 tries. ``room`` limits their total size on the command line, in bytes (see
+        `JobCommand.room`). A single item may exceed it.
         """
         if self._retries and self._retries[0][0] <= now:
             _, tries, item = heapq.heappop(self._retries)
@@ -146,13 +150,16 @@ class OwnedPartition:
     # The following methods send requests to the engine.
 
     def load(self, state: JobState) -> list[JobItem]:
-        """Fetch the next group of this partition's items from the server, and return those that still have to be run.
+        """Fetch the next block of this partition's job items from the server, and return those
+        that still have to be run.
 
         ``state`` is the batch job's shared state. It says, for example, whether the user has
         asked to retry failed items.
 
-        The first call also registers this process as the writer of the partition's results. The server then refuses
-        writes from earlier owners. Raises `StaleToken`, `LeaseLost` or `Unavailable`.
+        The first call that finds items also makes the server refuse results from the partition's earlier owners.
+
+        Raises `StaleToken` or `LeaseLost` if this process no longer owns the partition, and `Unavailable` if
+        the server cannot be reached.
         """
         with self._lock:
             if self._opened is None:
@@ -197,11 +204,11 @@ class OwnedPartition:
         return [one._replace(failed="!" + one.id in failures) for one in left if one.id not in dead]
 
     def record(self, done: Sequence[JobItem], outcome: CommandOutcome, tries: int) -> Iterator[int]:
-        """Save on the server that the job's items in ``done`` have succeeded.
+        """Mark the batch job's items in ``done`` as succeeded on the server.
 
-        ``outcome`` is the result of the one command that processed them all, and may have an output for each
-        item. ``tries`` is the number of attempts, the same for all items. An item that is already saved as
-        done keeps its earlier result.
+        The items were all passed to a single run of the job's command. ``outcome`` is the result of that run, and may
+        have an output for each item. ``tries`` is the number of attempts, the same for all items. An item that is
+        already saved as done keeps its earlier result.
 
         The items are written in batches. The size of each batch is yielded once it is written. Raises `StaleToken` or
         `LeaseLost` if this process no longer owns their partition.
@@ -237,10 +244,10 @@ class OwnedPartition:
             self._settle([item], self._counters._replace(failed=self._counters.failed + 1), changes)
 
     def _settle(self, items: Sequence[JobItem], counters: PartitionCounters, changes: Sequence[Change]) -> None:
-        """Save on the server that a batch job's ``items`` are finished.
+        """Mark a batch job's ``items`` as finished on the server.
 
         ``changes`` are the key-value updates that store the items' results. They are written atomically with the new
-        progress ``counters``. After an error, this `OwnedPartition` must not be used again.
+        progress ``counters``. If this method raises an error, ``self`` must not be used again.
         """
         for one in items:
             left = self._left[one.block]
@@ -273,7 +280,9 @@ class OwnedPartition:
         If the server does not answer, retry until this process's lease on the partition ends.
         """
         while True:
-            assert self._opened is not None, "items are loaded before their outcomes are recorded"
+            assert self._opened is not None, (
+                "bug: cannot record the outcomes of a job's items before load() was called for their partition"
+            )
             try:
                 # Retrying is safe: if an earlier attempt succeeded and only its reply was lost, writing the same
                 # outcomes again does no harm.
@@ -283,9 +292,9 @@ class OwnedPartition:
                 self._reopen()
 
     def _reopen(self) -> None:
-        """Register this process again as the writer of the partition's results, retrying until the server answers.
+        """Regain write access to the stored results of this batch job partition, after a write got no answer.
 
-        Raises `LeaseLost` if this process's lease on the partition expires first.
+        Retry until the server answers. Raises `LeaseLost` if this process's lease on the partition expires first.
         """
         assert self._cell is not None
         while not self.lost:

@@ -24,7 +24,9 @@ from .state import JobState
 log = get_logger("holdfast.each")
 
 RELOAD_S = 1.0
-"""How long to wait before a partition is loaded again that could not be read, or whose cell the engine has lost."""
+"""How many seconds to wait before reloading a partition of a batch job. This applies after a read has failed, or after
+the server has lost the partition's data.
+"""
 
 
 class WorkerTask(NamedTuple):
@@ -105,9 +107,10 @@ class OwnedPartitions:
     def discard(self, part: OwnedPartition) -> None:
         """Stop the commands that are running for ``part``, a partition of a batch job, and drop its in-memory state.
 
-        There are two reasons to call this. If this process has lost its lease on the partition, it gives the
-        partition up. If the server has lost the partition's data, the partition is loaded again after a short delay,
-        unless the job is stopping.
+        Call this when the lease on the partition is lost, or when the server has lost the partition's data.
+
+        In the second case, this process still owns the partition. This method then schedules a reload after a short
+        delay, unless the job is stopping.
         """
         with self._changed:
             part.closing = True
@@ -143,11 +146,14 @@ class OwnedPartitions:
             return not self.commands and all(part.idle for part in self._live.values())
 
     def next_task(self, count: int, room: int) -> WorkerTask | None:
-        """Wait for the next task for a worker thread, and return it. Return None if this process is leaving the job.
+        """Wait for the next task for a worker thread of a batch job, and return it. Return None
+        once this process is stopping.
 
-        A task is either to run a batch of items, or to load more items. ``count`` limits the number of items
-        in a batch, and ``room`` limits their size in bytes. A single item may exceed ``room``. Call
-        `task_done` when the task is done.
+        A task either runs the job's command on a batch of input items, or fetches more items from the server. A
+        batch has at most ``count`` items. ``room`` is the space for them on the command line, in bytes; a
+        single item may exceed it.
+
+        Call `task_done` when the task is done.
         """
         with self._changed:
             while not self.stopping:
@@ -160,11 +166,15 @@ class OwnedPartitions:
             return None
 
     def _find_task(self, count: int, room: int, now: float) -> WorkerTask | None:
-        """Return a task that a worker thread can start now, or None. Running items comes before loading more."""
+        """Return a task that a worker thread of a batch job can start at the time ``now``, or None.
+
+        Prefer a task that runs items to one that fetches more from the server. A task runs at most ``count`` items,
+        limited to ``room`` bytes of command line.
+        """
         task: WorkerTask | None = None
         idle: list[int] = []
-        # Start with the partitions that this process got last. The oldest ones are the first to go to other processes,
-        # and have to wait for their running items then.
+        # Take work from the most recently acquired partitions first. When another process joins, the oldest partitions
+        # are handed over to it. Any commands still running for them would delay that hand-over.
         for partition, part in reversed(self._live.items()):
             if part.closing or part.lost:
                 continue
@@ -222,9 +232,10 @@ class OwnedPartitions:
             self._changed.notify_all()
 
     def hurry(self) -> None:
-        """Stop waiting for running commands before parts of the batch job are handed over to other processes.
+        """Make this process give up its partitions of the batch job without delay from now on.
 
-        From now on, `hand_over` gives up a partition at once. A signal handler may call this.
+        Normally, `hand_over` first waits for a partition's running commands to finish. A signal
+        handler may call this method.
         """
         self._hurries = True
 

@@ -18,10 +18,14 @@ from .items import JobItem
 from .job_input import JobInput
 
 MOST_LATE = 20
-"""How many outputs are kept open because processes that a command has left behind may still write to them."""
+"""The most finished commands whose output is still captured, in case their background processes print more. Beyond this
+limit, the oldest capture is printed and closed.
+"""
 
 FILES_PER_WORKER, FILES = 12, 200
-"""How many files each worker needs while it starts a command, and how many all else needs, at most."""
+"""Upper estimates of the file descriptors that a batch job needs. Each worker thread needs `FILES_PER_WORKER` while it
+starts a command. The rest of the process needs `FILES`.
+"""
 
 CLEAR_LINE = b"\r\033[2K"
 
@@ -54,9 +58,8 @@ class OutputPrinter:
     def show(self, output: CapturedOutput, items: Sequence[JobItem], *, is_last: bool) -> None:
         """Print the captured ``output`` of one run of the job's command, which processed ``items``.
 
-        The keyword argument ``is_last`` says whether this was the last attempt for these items, with no retry to
-        follow. If the command left background processes, their later output is printed at the end. Raises OSError if
-        the output cannot be written.
+        ``is_last`` is False if the items will be retried. Background processes of the command may write more output
+        later. That is printed by `finish` at the latest. Raises OSError if the output cannot be written.
         """
         is_late = output.settle()
         with self._lock:
@@ -88,9 +91,11 @@ class OutputPrinter:
 class OrderedPrinter(OutputPrinter):
     """A printer that writes the outputs of a batch job's command in the order of the input items.
 
-    Each output is held in a temporary file until this process has finished all earlier items. If other processes ran
-    some of those items, the output is printed at the end. If an item is retried, only its last output is printed. The
-    command must be given one item at a time.
+    Each output must belong to a single item, so the command cannot be run on batches. If an item is retried, only
+    its last output is printed.
+
+    An output is held in a temporary file until this process has finished all earlier items. If another process ran one
+    of those, the output is held until `finish` is called.
     """
 
     def __init__(self, given: JobInput, has_bar: bool = False) -> None:
@@ -138,7 +143,7 @@ class OrderedPrinter(OutputPrinter):
             self._starts.extend([0] * missing)
             self._sizes.extend([-1] * missing)
         if not self._given:
-            self._print(start, size)  # this process supplied no input, so there is no input order to preserve
+            self._print(start, size)  # all items came from other processes, so there is no order to keep
             return
         if position is None or self._sizes[position] >= 0:
             # This output has no place in the input order, so keep it to print at the end. Either the item came from

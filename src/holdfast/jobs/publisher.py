@@ -1,8 +1,8 @@
-"""Uploads one process's input items to the server, where all processes of a batch job can read them. This
-runs in a background thread.
+"""The background thread that uploads one process's input items to the server, where all processes of
+a batch job can read them.
 
-Afterwards, it checks which previously failed items are missing from the input. The job skips
-those instead of retrying them.
+After the upload, the thread looks for the job's previously failed items in that input. The user may have removed some
+of them on purpose. The job skips those instead of retrying them.
 """
 
 from __future__ import annotations
@@ -20,12 +20,16 @@ from .records import JobRecords
 from .results import dead_items
 
 OUTAGE_S = 60.0
-"""How long a member goes on with an engine that does not answer."""
+"""How many seconds a batch job's process keeps retrying a server that does not answer. After that, the
+process fails with the error.
+"""
 
 RETRY_S = 1.0
 
 PAUSE_S = 0.25
-"""How long items are gathered before they are published together, while more of them arrive."""
+"""How many seconds to collect a batch job's input lines between two uploads to the server. This applies while the
+input is still being read.
+"""
 
 
 class InputPublisher:
@@ -34,8 +38,8 @@ class InputPublisher:
 
     ``is_done`` is True once all items are stored.
 
-    The uploader also tells the job which previously failed items to retry. Normally these are the ones in this
-    process's input. With ``retries_dead``, it asks for all items on the job's dead-letter list.
+    If an item of this input failed in an earlier run, the uploader asks the job to retry it. With ``retries_dead``, it
+    asks to retry all failed items, even those that are not in this input.
     """
 
     def __init__(self, records: JobRecords, given: JobInput, partitions: OwnedPartitions, retries_dead: bool) -> None:
@@ -63,8 +67,8 @@ class InputPublisher:
     def run(self, announced: contextlib.ExitStack) -> None:
         """Upload all of this process's input items for the batch job to the server, retrying after interruptions.
 
-        ``announced`` is an `ExitStack` holding a lease that tells the job's other processes to expect more items. It is
-        closed when the upload ends.
+        The job's other processes expect more items for as long as the `ExitStack` ``announced`` is open. This method
+        closes the stack when the upload ends.
         """
         partitions = self._partitions
         with announced:
@@ -95,9 +99,9 @@ class InputPublisher:
             self._repeat(lambda: publisher.publish(self._partitions.state, self._may_go_on, self._partitions.reload))
 
     def _compare_failures(self) -> None:
-        """Record on the server which previously failed items of the batch job are missing from the current input.
+        """Compare the batch job's previously failed items with this process's input, and save the result on the server.
 
-        The job skips these items instead of retrying them.
+        The job skips a failed item, instead of retrying it, if the user has removed it from the input.
         """
         records, state = self._records, self._partitions.state
         dead = [one.id for one, _ in dead_items(records)] if self.had_dead else []

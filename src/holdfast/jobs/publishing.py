@@ -19,10 +19,10 @@ from .state import JobCounters, JobState, PublishedInput
 
 
 def is_published(records: JobRecords, state: JobState, counters: JobCounters, given: JobInput) -> bool:
-    """Return whether the server already has every item in ``given``, the input that this process read for a batch job.
+    """Return whether all of this process's input items (``given``) have already been uploaded to a batch job.
 
-    ``records`` gives access to the job's stored data. ``state`` and ``counters`` are the job's state and item
-    counts, as last read from there.
+    ``records`` reads the job's data from the server. ``state`` and ``counters`` are the job's state and item counts,
+    which the caller has already fetched.
     """
     return not any(
         any(_missing(records, state, partition, counters.published[partition], given))
@@ -39,9 +39,11 @@ def publish(
 ) -> None:
     """Upload a batch job's input items to the server, so that all processes of the job can work on them.
 
-    ``given`` holds the items, and must have been read to its end. Items that the server already has are skipped.
-    ``on_published(partition)`` is called after items were added to a partition. The upload stops early if
-    ``may_go_on()`` returns False.
+    ``records`` gives access to the job's data on the server, and ``state`` is the job's current state. ``given`` is
+    this process's input, which must be complete. Items that the server already has are skipped.
+
+    The items are split into numbered partitions. ``on_published(partition)`` is called for each partition that got new
+    items. The upload stops early if ``may_go_on()`` returns False.
 
     If the upload raises `StaleToken`, `LeaseLost`, `Unavailable` or `OutcomeUnknown`, call
     `publish` again to upload the rest.
@@ -89,11 +91,11 @@ class StreamPublisher:
                         on_published(partition)
 
     def _learn(self, state: JobState, partition: int, blocks: int) -> None:
-        """Find out which of a batch job's items other processes have already uploaded to ``partition``, so that this
-        process does not upload them again.
+        """Read the items that the server already has in one ``partition`` of a batch job, to
+        avoid uploading them again.
 
-        Items are uploaded in numbered blocks, and ``blocks`` is how many there are now. Only blocks that this process
-        has not seen yet are read.
+        The server stores items in numbered blocks, and ``blocks`` is how many there are now. Only blocks that this
+        process has not seen yet are read.
         """
         for number in range(self._read.get(partition, 0) + 1, blocks + 1):
             self._given.mark_published(read_block(self._records, state, partition, number)[1])
@@ -158,10 +160,10 @@ def _add(opened: OpenCell, missing: Iterator[list[JobItem]], may_go_on: Callable
 def _differing(
     state: JobState, published: Mapping[int, PublishedInput] | Sequence[PublishedInput], given: JobInput
 ) -> Iterator[int]:
-    """Yield the numbers of a batch job's partitions for which this process has different items than the server.
+    """Yield the number of each partition of a batch job in which the local input differs from what the server has.
 
-    The job's items are split into ``state.partitions`` partitions. ``given`` is this process's input. ``published``
-    summarizes what the server has in each partition. A partition is skipped if this process has no items for it.
+    ``given`` is the local input. ``published`` has a fingerprint of the server's items for each partition. Partitions
+    without any local items are skipped.
     """
     for partition, fingerprint in enumerate(given.fingerprints(state.partitions)):
         if fingerprint.items and fingerprint != published[partition].fingerprint:
@@ -171,10 +173,9 @@ def _differing(
 def _missing(
     records: JobRecords, state: JobState, partition: int, published: PublishedInput, given: JobInput
 ) -> Iterator[list[JobItem]]:
-    """Yield the items of one ``partition`` of a batch job that the server does not have yet, several in each list.
+    """Yield lists of the items that still have to be uploaded to one ``partition`` of a batch job.
 
-    ``given`` holds the items that this process has read as input. ``published`` says how many blocks of
-    items the server already has.
+    ``given`` is this process's input. ``published`` summarizes what the server already has in that partition.
     """
     numbers = range(1, published.blocks + 1)
     known = (bytes.fromhex(one.id) for n in numbers for one in read_block(records, state, partition, n)[1])

@@ -1,11 +1,11 @@
 """Reads and writes the data that a batch job keeps on the server: its state, its input items and their outcomes.
 
-The data is kept in `Cell` objects. A cell stores one main value and any number of key-value entries, and only a
-lock's holder may write it.
+The data is kept in *cells* (`Cell` objects). A cell is like a small hash map: it has one main value, and any number of
+key-value entries. Only a lock's holder may write it.
 
-A job has one cell for its state. Its items are split into partitions, and each partition has two more cells.
-In the names below, JOB is the job's name and P the partition. G is the generation, which rises when a
-finished job is run again.
+A job has one cell for its state. Its items are split into partitions, and each partition has two more cells. The table
+lists the cells by name. JOB is the job's name, and P the partition's number. G is a number that rises whenever a
+finished job is rerun from scratch.
 
     each2:job:JOB        The job's state. Written under the lock each:job:JOB.
                          main value     a `JobState`
@@ -19,8 +19,9 @@ finished job is run again.
                          entry "!ID"    the item with this id has failed
                          entry "#N"     some items of block number N have failed
 
-Entries are read by key, for one block of items at a time, so replies do not grow with the job. The job's name comes
-last so that two jobs can never share a cell. The 2 in "each2" is the version of this layout.
+A read asks only for the entries of one block of items, so replies stay small even for a huge job. The job's
+name comes last so that two jobs can never share a cell. The 2 in the cells' names is the version of this
+layout; lock names have no version.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ PARTITIONS = 64
 MAX_PARTITIONS = 16_384
 
 NOTES = "notes"
-"""The entry of the job's cell that has its `JobNotes`."""
+"""The key under which a batch job's `JobNotes` are stored on the server, next to the job's state."""
 
 
 class JobRecords:
@@ -80,14 +81,14 @@ class JobRecords:
     ) -> tuple[JobState, Share]:
         """Join the batch job as a worker process, and create the job if it does not exist.
 
-        The job's items are split into partitions, which the workers divide among themselves. The callback
-        ``join(state)`` must add this process to the workers, and return the `Share` that tracks its partitions. Return
-        the job's state and that `Share`.
+        The workers divide the job's items among themselves in partitions. ``partitions`` is how many there should be.
+        Raises `Misuse` if the job exists with a different number.
+
+        The callback ``join(state)`` must add this process to the group of workers. This method returns the job's state
+        and the callback's result.
 
         ``again=True`` starts a finished job over, if it has no workers. ``command`` is a hash of the command that this
         process runs. It is stored if this call starts the job.
-
-        Raises `Misuse` if the job exists with a different number of ``partitions``.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
@@ -130,8 +131,8 @@ class JobRecords:
     def stop(self, session: int, why: str) -> None:
         """Tell all processes that are working on the batch job to stop, and store the reason ``why``.
 
-        ``session`` is the job's session number as the caller last saw it. The number rises each time a stopped or
-        abandoned job is resumed. If it has risen since, this call does nothing.
+        ``session`` is the number of the run to stop. A new run begins when a process joins a job that is stopped or has
+        no workers. If a newer run has already begun, this call does nothing.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
@@ -141,10 +142,10 @@ class JobRecords:
                     opened.put(replace(state, stop=why).dump())
 
     def notes(self, state: JobState) -> JobNotes:
-        """Read the notes that are stored with a batch job: a hash of its command, and any items
-        whose failure has stopped it.
+        """Read a batch job's notes from the server. They hold a hash of the job's command, and list the failed
+        items that made the job stop.
 
-        ``state`` is the job's state. It selects the run of the job that the notes must belong to.
+        ``state`` is the job's current state. Notes from before the job was last restarted from scratch are ignored.
         """
         return JobNotes.load(self._job_cell().read([NOTES]).entries.get(NOTES), state)
 
@@ -264,11 +265,11 @@ class JobRecords:
         return self.client.cell(self._input_name(state, partition))
 
     def outcome_cell(self, state: JobState, partition: int) -> Cell:
-        """Return a handle for reading and writing the outcomes that the server stores for one
+        """Return the `Cell`, a key-value record on the server, that stores the results for one
         ``partition`` of a batch job.
 
-        Each completed or failed item has a key-value entry there. ``state`` is the job's state, which says
-        which run of the job is meant.
+        The record has an entry for each completed or failed item. A job that is rerun from scratch gets new records,
+        and the job's ``state`` selects the current one.
         """
         return self.client.cell(self._outcome_name(state, partition))
 

@@ -22,8 +22,8 @@ class JobSettings:
     * ``keep_going``: put an item that fails every try on the dead-letter list, instead of stopping the job.
     * ``again``: rerun a finished job.
     * ``retry_dead``: rerun only the items on the dead-letter list.
-    * ``wait_s``: how many seconds a process without input waits for another process to supply items.
-    * ``wait_finished``: wait for new items even if the job has already finished all its earlier ones.
+    * ``wait_s``: if the job is empty, how many seconds to wait for another process to add items.
+    * ``wait_finished``: also wait like that if the job is finished, instead of exiting at once.
     """
 
     workers: int
@@ -70,30 +70,41 @@ class JobSummary:
 
     job: str
     status: str
-    """One of: finished, finished before, failed, stopped (by another member), interrupted, nothing to do."""
+    """How the job ended for this process: "finished", "failed", "interrupted", "nothing to do",
+    "stopped" or "finished before".
+
+    "stopped" means that another process stopped the job. "finished before" means that the job was already complete
+    when this process started.
+    """
     items: int = 0
     """The number of items of the whole job."""
     done: int = 0
-    """How many items this member completed."""
+    """How many of the job's items this process completed."""
     done_by_others: int = 0
-    """How many items other members completed after this one had joined."""
+    """How many of the job's items were completed by other processes after this process joined."""
     done_before: int = 0
-    """How many items were completed before this member joined."""
+    """How many of the job's items were already completed when this process joined."""
     taken_over: int = 0
-    """How many items this member completed in place of members that had died."""
+    """How many of the job's items this process completed after taking them over from a dead process."""
     refused: int = 0
-    """How many completions of this member came too late to be recorded."""
+    """How many items this process ran successfully but could not mark as done, because it
+    had lost its lease on them.
+    """
     failed: int = 0
-    """How many items have failed for good, without those that are no longer in the input."""
+    """How many of the job's items have failed permanently. Items that the user has since removed from
+    the input are not counted.
+    """
     dead: int = 0
     """How many items are on the dead-letter list."""
     cut: int = 0
     """How many outputs were too long to be recorded whole."""
     without_output: int = 0
-    """How many items are done, but have no recorded output, since their batch printed another number of lines."""
+    """How many items succeeded, but have no stored output. This happens when one command handles several items, and
+    does not print exactly one line for each.
+    """
     seconds: float = 0.0
     items_per_s: float = 0.0
-    """How many items all members together completed in a second, while this one took part."""
+    """The job's throughput while this process took part, in items per second. The work of all processes is included."""
     generation: int = 0
     session: int = 0
     member: str = ""

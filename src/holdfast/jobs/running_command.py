@@ -20,7 +20,7 @@ GRACE_S = 5.0
 """How long a command may take to end after SIGTERM before it gets SIGKILL."""
 
 TIMED_OUT = 124
-"""The exit code of a command that took too long. It is also the one of timeout(1)."""
+"""The exit code that is reported for a command that timed out. The Unix tool timeout(1) uses the same code."""
 
 
 @dataclass(frozen=True)

@@ -15,7 +15,9 @@ from collections.abc import Sequence
 
 SHELLS = frozenset({"sh", "bash", "dash", "ash", "ksh", "ksh93", "mksh", "yash", "zsh"})
 OTHER_SHELLS = frozenset({"fish", "csh", "tcsh", "pwsh", "powershell", "cmd", "su", "runuser", "sg", "flock", "script"})
-"""Commands that also run an argument after -c as code, but not as these shells do."""
+"""Programs that run the argument after ``-c`` as a script, but not necessarily with the syntax of sh. holdfast cannot
+safely rewrite such a script.
+"""
 
 REMOTE = frozenset({"ssh", "rsh", "mosh"})
 """Commands that pass all their arguments to a shell on another machine."""
@@ -32,7 +34,9 @@ FIRST_LINE = "holdfast_item=$1; shift; "
 REFERENCE = "${holdfast_item}"
 
 PLAIN = re.compile(rb"[A-Za-z0-9_@%+=:,./\x80-\xff-]+")
-"""Items that every shell reads as one word, wherever they are in its code."""
+"""A pattern for input items, such as file names, that have no special characters. Every shell reads such an item as a
+single word, wherever it appears in a script.
+"""
 
 COMPARISON = "-(?:eq|ne|lt|le|gt|ge)"
 SHELL = "(?:sh|bash|dash|ash|ksh|zsh|fish)"
@@ -55,10 +59,18 @@ OBSCURE = re.compile(
     ),
     re.DOTALL,
 )
-"""Code in which a value may be read as code once more, or whose quotes are not easily followed."""
+"""A pattern for shell scripts into which an input item cannot be inserted safely.
+
+Some constructs, such as ``eval``, may execute a variable's value as code. Others, such as here-documents, make it
+hard to tell what is quoted.
+"""
 
 SAFE_COMPARISON = re.compile(rf"""\)"?\s+{COMPARISON}\s+\d+\b""")
-"""The comparison of a command's output with a number, which reads no item as code."""
+"""A pattern for a shell test that compares a command's output with a literal number, as in ``$(wc -l < file) -gt 5``.
+
+Numeric comparisons can evaluate an operand as code, so they normally count as a risk of shell injection. This form is
+exempt, because the input item is not itself an operand.
+"""
 
 CASE = re.compile(r"\bcase\b")
 

@@ -19,17 +19,23 @@ class JobState:
 
     partitions: int
     generation: int = 1
-    """Rises when the finished job is run again. Each generation has records of its own."""
+    """A counter that rises each time the finished job is rerun from scratch. Each rerun stores its items and
+    results under its own number.
+    """
     session: int = 0
-    """Rises when a member joins a job that was stopped, or that has no other members."""
+    """The number of the job's current run. A new run begins when a process joins a job that is stopped or has no
+    workers. The number keeps a late request to stop an old run from stopping the new one.
+    """
     stop: str = ""
     """The reason why the job was stopped; empty if it was not."""
     inputs: int = 0
-    """How many members have joined with input."""
+    """How many processes have brought input items of their own when they joined the job."""
     retrials: int = 0
-    """How often the dead letters were tried again."""
+    """How many times the user has asked to retry the job's permanently failed items."""
     old: tuple[int, int] | None = None
-    """An earlier generation whose records still have to be deleted, and its number of partitions."""
+    """Identifies old data that still has to be deleted after the job was rerun from scratch, or None. It is the pair
+    (``generation``, ``partitions``) from before the rerun.
+    """
 
     @staticmethod
     def load(data: bytes) -> JobState:
@@ -55,13 +61,17 @@ class PartitionCounters(NamedTuple):
     failed: int = 0
     """How many items are dead letters: they have failed for good."""
     retrial: int = 0
-    """How often the dead letters of the job had been tried again when ``failed`` was counted."""
+    """The value of `JobState.retrials` when ``failed`` was counted. If the two differ, the user has since asked to
+    retry the failed items, and ``failed`` is out of date.
+    """
     owner: str = ""
-    """The member that works on the partition; empty if the last one has released it."""
+    """The id of the process that works on the partition. It is empty after an orderly release."""
     finished_blocks: int = 0
-    """In the blocks up to this number, every item is completed or failed."""
+    """The partition's items are stored in blocks. All items in blocks 1 to this number,
+    inclusive, are completed or failed.
+    """
     begun_blocks: int = 0
-    """In the blocks after this number, no item is completed or failed yet."""
+    """The number of the last block of items on which work has begun. No item in a later block has a result yet."""
 
     @staticmethod
     def load(data: bytes | None) -> PartitionCounters:
@@ -71,14 +81,14 @@ class PartitionCounters(NamedTuple):
         return PartitionCounters(*json.loads(data)) if data else PartitionCounters()
 
     def dump(self) -> bytes:
-        """Encode the progress counters of this partition of a job as JSON, to be stored on the engine."""
+        """Serialize these progress counters to JSON bytes, for storing on the server."""
         return json.dumps(self).encode()
 
     def dead(self, retrials: int) -> int:
         """Return how many items in this partition of a batch job have been given up as failed (dead letters).
 
-        The user can ask to retry all such items, which resets this count to 0. ``retrials`` is the number of times
-        that the user has done so.
+        ``retrials`` is how many times the user has asked to retry all such items. If it has risen since the failures
+        were counted, the items get another chance, and the result is 0.
         """
         return self.failed if self.retrial == retrials else 0
 

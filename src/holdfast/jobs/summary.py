@@ -24,9 +24,9 @@ def summarize(
     ``records`` gives access to the job's data on the server. ``state`` and ``counters`` are the job's
     latest state and item counts.
 
-    A failed item does not count as a failure if the user has since removed it from the input. The
-    callback ``is_given(id)`` returns whether an item is still in the input. Without it, the list of
-    removed items is read from the server.
+    A user may rerun a job and leave a failed item out of the input. That item then no longer counts as a failure.
+    ``is_given(id)`` returns whether an item is still in the input. If ``is_given`` is None, the list of removed
+    items is read from the server.
     """
     summary.items = counters.items
     summary.dead = counters.failed
@@ -41,7 +41,7 @@ def summarize(
             elif len(summary.failures) < LISTED:
                 summary.failures.append({**one.to_dict(), **record})
             elif is_given is None and not left_out:
-                # The loop has two tasks: to list failures, and to count failed items that were removed from the input.
-                # The list is full and no items were removed, so both are done.
+                # The summary already lists the maximum number of failures. The only reason to go on would be to count
+                # the items in `left_out`, and there are none.
                 break
     summary.failed = counters.failed - unlisted + stopped_here

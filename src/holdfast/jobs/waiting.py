@@ -18,14 +18,20 @@ from .records import JobRecords
 from .state import JobState
 
 READ_S = 0.5
-"""How long a member waits for the end of its input after the first item, before it publishes what has arrived. Most
-inputs are complete by then, and can be compared as a whole with what is published."""
+"""How many seconds a batch job's process waits for the rest of its input, once the first item has arrived. It then
+starts uploading the items to the server.
+
+Most inputs end within this time. With the complete input, the process can check in one step whether
+the server already has it.
+"""
 
 FAST_ITEMS, FAST_S = 10_000, 30.0
-"""If so many items arrive within `READ_S`, the input is probably a file, and a member waits longer for its end."""
+"""Limits for reading a batch job's input before uploading it. If `FAST_ITEMS` items arrive within `READ_S` seconds, the
+input is probably a file. The process then waits up to `FAST_S` seconds to read all of it first.
+"""
 
 SILENT_S = 5.0
-"""After how long a user is told that no item arrives."""
+"""How many seconds a batch job waits for its first line on stdin before it tells the user that it is still waiting."""
 
 POLL_MIN_S = 0.2
 POLL_MAX_S = 1.0
@@ -35,11 +41,11 @@ def wait_for_input(given: JobInput, is_interrupted: Callable[[], bool], tell: Ca
     """Block until a batch job's input has delivered its first items, or has ended. A background thread reads
     that input into ``given``.
 
-    Then wait up to `READ_S` seconds for the input to end, because a complete input can be compared as a whole with the
-    server's items. If items arrive very fast, as from a file, wait up to about `FAST_S` seconds instead.
+    Then wait up to `READ_S` seconds for the rest. With the complete input, the caller can check in one step whether it
+    was already uploaded. If items arrive very fast, as from a file, wait up to about `FAST_S` seconds instead.
 
-    Return early if ``is_interrupted()`` is true. ``tell`` is called with a message for the user if no item
-    arrives for `SILENT_S` seconds.
+    Return early if ``is_interrupted()`` is true. If the first item takes long to arrive, call ``tell``
+    with a message for the user.
     """
     silent_until = monotonic() + SILENT_S
     while not is_interrupted() and not given.wait_for_items(0.2):

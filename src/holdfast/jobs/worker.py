@@ -25,21 +25,27 @@ log = get_logger("holdfast.each")
 
 RETRY_MIN_S = 0.2
 RETRY_MAX_S = 10.0
-"""The shortest and the longest pause before a failed item is run again. The pause doubles with each try."""
+"""The delay before a failed job item is retried starts at `RETRY_MIN_S` seconds. It doubles with
+each try, up to `RETRY_MAX_S`.
+"""
 
 WAIT_S = 0.5
-"""How long an item that failed in an earlier run waits before it is looked at again."""
+"""How many seconds to postpone a previously failed job item, while it is still undecided
+whether to retry or skip it.
+"""
 
-LEFT_OUT = "left out, since it failed before and the input no longer has it"
+LEFT_OUT = "left out, since this item failed before and is no longer in the input"
 
 
 class ItemRunner:
     """A runner that executes a batch job's command for each item, and records the outcome. All worker threads of a
     process share one instance.
 
-    The constructor takes two callbacks. ``tell`` receives a message for the user when an item fails permanently.
-    ``wake`` asks the process's main loop to check the job's state. If the constructor's ``printer`` is None, the
-    command writes directly to this process's output.
+    Among the constructor's arguments:
+
+    * ``tell`` is called with a message for the user when an item fails permanently.
+    * ``wake`` is called to make the process's main loop check the job's state.
+    * ``printer`` prints the command's output. If it is None, the command writes directly to this process's output.
     """
 
     def __init__(
@@ -86,8 +92,8 @@ class ItemRunner:
     def _load(self, part: OwnedPartition) -> None:
         items: list[JobItem] | None = []
         try:
-            # Do not start on a new partition if the job has been stopped. Its previous owner may have just hit a
-            # failing item, which must not be loaded again.
+            # Before the first load of a partition, check that the job is still running. The partition's previous owner
+            # may have just stopped the job because an item failed. Loading now would run that item again.
             if part.is_open or not self._is_stopped():
                 items = part.load(self._partitions.state)
         except (StaleToken, LeaseLost):
@@ -126,11 +132,13 @@ class ItemRunner:
                 self._fail(part, one, tries + 1, outcome)
 
     def _is_wanted(self, part: OwnedPartition, item: JobItem, tries: int) -> bool:
-        """Return whether a batch job's command should be run for ``item`` now. If not, deal with the item here.
+        """Return whether a batch job's command should be run for ``item`` now.
 
-        Only an item that failed in an earlier run of the job is held back. This method either requeues it for
-        later, or lists it as failed again without running it. ``part`` is the item's partition, and ``tries``
-        counts the attempts to run it.
+        The result can be False only for an item that failed in an earlier run. If the job's input is still
+        being read, this method requeues the item. If the user has removed the item from the input, this method
+        records it as failed again.
+
+        ``part`` is the item's partition, and ``tries`` counts the attempts to run the item.
         """
         action = self.earlier.action(item)
         if action is ItemAction.WAIT:
@@ -192,8 +200,8 @@ class ItemRunner:
                 self._summary.cut += len(outcome.cut)
         except (StaleToken, LeaseLost) as refused:
             log.info(
-                "%d completed items of job %s were not recorded, because this process is no longer "
-                "responsible for them: %s",
+                "%d completed items of job %s were not recorded and may be run again, because this process "
+                "has lost its lease on them: %s",
                 left,
                 self._records.job,
                 refused,

@@ -1,25 +1,25 @@
-"""Writes and reads the history of a test: a log of what each process did and saw, with one JSON
-object per event and line.
+"""Writes and reads the history of a test: a log of what each process did and saw. Each line is
+one event, as a JSON object.
 
 Every event has the fields ``at`` (its time in seconds) and ``what`` (its kind). `KINDS` lists the other required fields
 of each kind, and more are allowed. All times come from one clock: the machine's, or the simulator's virtual one.
 
-The following events describe one acquisition of a lock, semaphore, leadership or partition. They all have its name as
-``key``, and share a unique ``id``.
+The following events describe one acquisition of a lock. Semaphores, leaderships and partitions use the same events. The
+field ``key`` is the lock's name, and ``id`` is unique to the acquisition.
 
 * ``ask``: a process requests the lock. ``weight`` is the number of permits, 1 by default.
 * ``queued``: the server has confirmed that the request waits in the lock's queue, with the fencing token ``token``.
 * ``gave_up``: the process stopped waiting.
 * ``own``: the process has the lock. This is written after the acquire call has returned. ``token`` is the fencing
-token, if any, and ``until`` is when the lease ends. ``claim`` is the id of the entry in the lock's queue; a test that
-removes entries by force records these ids too.
+token, if any, and ``until`` is when the lease ends. ``claim`` is the server's id for the request. If a test evicts a
+request, it records the same id.
 * ``kept``: the lease was renewed, and ``until`` is its new end.
 * ``lost``: the process no longer has the lock. ``why`` is "released" (written before the release is called), "told"
 (written when the holder learns of the loss) or "deadline" (the event's time is the end of the lease).
 * ``left``: the server has confirmed the release.
 
-A process really holds the lock for at least the time from ``own`` to ``lost``. So two overlapping periods prove that
-two processes held it at once.
+A process really holds the lock from its ``own`` event to its ``lost`` event, and perhaps a little longer. If these
+periods overlap for two processes, both certainly held the lock at once.
 
 An operation on a stored value is a ``call`` event, followed by one of these:
 
@@ -32,7 +32,7 @@ also counts as unknown if its process died before recording an outcome.
 The remaining events describe the test itself:
 
 * ``start``: the test's settings. ``capacity`` is the number of permits if that is not 1, either for all locks or for
-each one. ``stepwise`` is set if a new holder takes over a stored value in two steps; see `checkers.stepwise`.
+each one. ``stepwise`` is set if the backend cannot change a stored value's writer atomically; see `checkers.stepwise`.
 * ``killed``, ``paused``, ``resumed``: the test did this to the process ``who``. For a kill, ``at`` is just before the
 signal was sent, and ``until`` is when the process was seen to be dead.
 * ``fault``, ``healed``: an injected fault began or ended. ``kind`` names the fault, and ``of`` its target.
@@ -96,16 +96,24 @@ OPTIONAL: dict[str, tuple[type, ...]] = {
     "why": (str,),
     "until": NUMBER,
 }
-"""The types of fields that any event may have. None counts as missing."""
+"""Maps each optional field of a test's recorded events to its allowed Python types. A field whose value is
+``None`` is treated as absent.
+"""
 
 FINALS: dict[Any, tuple[type, ...]] = {"claims": (list,), "set": (list,), "counter": (int,)}
-"""The type of ``value`` in a ``final`` event, by its ``of``."""
+"""The allowed Python types for the final state that a test records at its end. The key says what was read: a lock's
+queue ("claims"), a set or a counter. It matches the field ``of`` in the event of kind ``final``.
+"""
 
 OUTCOMES = ("done", "refused", "failed", "unknown")
-"""The kinds of events that end a call."""
+"""The ways in which a test's recorded read or write can end. "refused" means that another lock holder had the right to
+write. "failed" means any other error that had no effect.
+"""
 
 ENDS = {"own": "ask", "gave_up": "ask"} | dict.fromkeys(OUTCOMES, "call")
-"""The kinds of events that end something, with the kind of event that began it. Each begun id ends once."""
+"""Maps each kind of end event in a test's history to the kind of its start event. For example, "gave_up" ends an "ask"
+for a lock. The two events share an id, and each start has at most one end.
+"""
 
 
 class CorruptHistory(HoldfastError, ValueError):
@@ -155,8 +163,7 @@ def _create(folder: Path, who: str) -> tuple[Path, int]:
         except FileExistsError:
             continue
     raise FileExistsError(
-        f"{folder} already has too many files (99,999) with recorded events of the process {who}, which gets a "
-        "new file at each start: use a new folder"
+        f"{folder} already has too many files (99,999) with recorded events of the process {who}: use a new folder"
     )
 
 
@@ -290,8 +297,8 @@ def check(event: Event) -> None:
         types = FINALS.get(event.get("of"), ANY)
         if types is not ANY and type(event["value"]) not in types:
             raise ValueError(
-                f"in the test's history, the event that records the final state of the {event['of']} is "
-                f"invalid: its 'value' must be {_names(types)}, not {event['value']!r}"
+                f"the test's history has an invalid final state for the {event['of']}: the event's 'value' "
+                f"must be {_names(types)}, not {event['value']!r}"
             )
 
 

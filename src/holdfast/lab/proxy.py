@@ -97,10 +97,11 @@ def every(connection: ProxiedConnection) -> bool:
 
 
 def existing(connection: ProxiedConnection) -> bool:
-    """Select all connections that are open now, but no future ones, as the target of a network fault in `TcpProxy`.
+    """Return True for any connection. Pass this filter to `TcpProxy` to inject a fault only into the
+    connections that are open now.
 
-    Like the filter `every`, this always returns True. The difference is that `TcpProxy.silence` checks for `every` by
-    identity, and only then blocks future connections too.
+    To block future connections too, pass the filter `every` instead. That filter also returns True, but
+    `TcpProxy.silence` treats it as a special case.
     """
     return True
 
@@ -123,7 +124,9 @@ class TcpProxy:
         self.target = host, port
         self.connections: list[ProxiedConnection] = []
         self.happened = threading.Event()
-        """Set once a reply was dropped or a request was held back, as ordered."""
+        """An event that is set once the proxy has carried out a test's request to drop a
+        reply or hold back a message.
+        """
         self.lost = b""
         """The last reply that was dropped."""
         self._rules: list[tuple[bytes, str]] = []
@@ -178,7 +181,7 @@ class TcpProxy:
         self._run(cut())
 
     async def delay(self) -> None:
-        """Wait for as long as the proxy delays messages at the moment."""
+        """Sleep for the latency that the proxy currently adds to each message, if any."""
         if self._delay_s:
             await asyncio.sleep(self._delay_s)
 

@@ -74,15 +74,14 @@ class LeaderCommand:
     def reap_ended(self, *but: int) -> None:
         """Reap the exited processes that the supervised command left behind, so that they do not remain as zombies.
 
-        Any arguments are process ids to skip, because other code waits for those processes.
+        ``*but`` lists process ids to skip, because other code waits for those processes.
         """
         if self.signals.has_child_ended():
             reap({*but, *self._not_ours})
 
     def reap(self) -> set[int]:
-        """Collect the exit status of the command and the processes that it left behind.
-
-        Return the ids of the processes that still run.
+        """Reap the user's program and any processes that it left behind, if they have exited. Return the ids of
+        those that are still running.
         """
         return reap(self._not_ours)
 
@@ -215,8 +214,9 @@ class _LeaderProcess:
         return not running and not self._child.left_behind()
 
     def _next(self, ended: bool, now: float) -> float:
-        """Return when to check next on the command that this process runs as the elected leader, as a monotonic time.
-        ``ended`` says whether the command has already exited.
+        """Return the monotonic time at which the supervisor should next check its child process.
+
+        ``ended`` says whether that process has already exited.
         """
         if ended or self._killed:
             return now + PACE_S

@@ -13,25 +13,38 @@ from ..errors import Misuse
 
 @dataclass(frozen=True)
 class RestartPolicy:
-    """The rules by which a leader starts, supervises and restarts its command. All times are in seconds."""
+    """The settings for starting, supervising and restarting the program that `holdfast lead` runs on the elected
+    leader. All times are in seconds.
+    """
 
     on_unsure: Literal["stop", "keep"] = "stop"
-    """If renewals fail, "stop" ends the command at once, and "keep" ends it when ``grace_s`` of the lease are left."""
+    """What to do with the user's program when the leader fails to renew its lease.
+
+    "stop" stops the program at once. "keep" lets it run on, and stops it only when the lease is about
+    ``grace_s`` seconds from expiring.
+    """
     grace_s: float = 10.0
     """How long the command may run on after SIGTERM. Then it gets SIGKILL."""
     ready_timeout_s: float | None = None
     """Restart the command if it does not report READY=1 within this time."""
     watchdog_s: float | None = None
-    """Restart the command if it does not report WATCHDOG=1 at least this often."""
+    """The longest time allowed between two heartbeats of the user's program, in seconds. After that, the program is
+    restarted. A heartbeat is the message WATCHDOG=1 of systemd's sd_notify protocol.
+    """
     restarts: int = 5
-    """How often to restart a failed command within ``window_s``. After that, another machine can lead."""
+    """How many times a failed program may be restarted within ``window_s`` seconds. If it fails once more, this process
+    resigns as the leader, so that another machine can take over.
+    """
     window_s: float = 300.0
     sit_out_s: float = 30.0
-    """How long not to lead again after too many restarts."""
+    """How many seconds this process stays out of the election after the user's program has failed too many times."""
     hold_off_s: float = 0.0
     """How long to wait before the first start if the last leader died, since its command may still be running."""
     once: bool = False
-    """End when the command has ended for any reason, with its exit code; with 1 instead of 0 if it was stopped."""
+    """Whether to run the user's program only once. `holdfast lead` then exits with the program's exit code.
+
+    If `holdfast lead` had to stop the program, the work may be unfinished. An exit code of 0 is then changed to 1.
+    """
 
     def __post_init__(self) -> None:
         if self.on_unsure not in ("stop", "keep"):

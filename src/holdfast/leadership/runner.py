@@ -26,10 +26,14 @@ from .state_file import StateFile
 from .term import LeadershipTerm
 
 FIRST_DELAY_S, LONGEST_DELAY_S = 0.2, 30.0
-"""The shortest and the longest pause before a command that failed is started again, without jitter."""
+"""The shortest and the longest delay, in seconds, before a failed program is restarted. Random
+jitter is applied afterwards.
+"""
 
 DOUBLINGS = 10
-"""A limit on the doublings of the first pause; the longest pause is reached earlier."""
+"""The highest exponent in the exponential backoff between restarts. It only keeps the power of two small: the delay has
+already reached `LONGEST_DELAY_S` by then.
+"""
 
 
 class LeaderRunner:
@@ -54,8 +58,8 @@ class LeaderRunner:
             raise Unsupported(
                 "holdfast lead needs a system with POSIX signals, to stop the command if the leader's lease is lost"
             )
-        # Keep the leader's lease until it expires, even if a renewal fails. The command must stop before the lease
-        # ends, and `LeadershipTerm.why_not` decides when to stop it.
+        # By default, a failed renewal could end the leadership before the lease expires. Turn that off here, because
+        # this supervisor decides for itself when to stop the user's command.
         self._election = client.election(name, ttl_s, on_unsure="keep_until_deadline")
         self._ttl_s = ttl_of(client.capabilities, ttl_s)
         self._signals = SignalHandler()
@@ -69,12 +73,14 @@ class LeaderRunner:
         self._failures: deque[float] = deque()
 
     def run(self) -> int:
-        """Campaign for leadership and run the command whenever elected, until a signal stops this
-        process. Return the exit code.
+        """Campaign for leadership, and run the user's command whenever this process is the leader. Return an
+        exit code for this process.
 
-        The code is 0 after SIGTERM, and 128 + n after another signal n. If the restart policy has ``once``, this also
-        returns when the command ends, with the command's exit code. Raises `CannotStart` if the command cannot be
-        started, and `Unavailable` if the engine cannot be reached at the start.
+        Normally this method runs until a signal arrives. It returns 0 after SIGTERM, and 128 + n after another signal
+        n. With ``RestartPolicy(once=True)``, it returns the command's exit code as soon as the command ends.
+
+        Raises `CannotStart` if the command cannot be started, and `Unavailable` if the backend
+        cannot be reached at the start.
         """
         self._client.ping()
         self._command.adopt_orphans()
@@ -141,7 +147,7 @@ class LeaderRunner:
                 self._manager.tell("READY=1", status=where, stands_by=True)
                 leadership = self._election.campaign()
         except (Unavailable, OutcomeUnknown, LeaseLost, StaleToken) as trouble:
-            self._tell(f"cannot stand by to become the leader, trying again: {trouble}")
+            self._tell(f"cannot take part in the leader election, trying again: {trouble}")
             self._manager.tell(status=f"cannot stand by: {trouble}")
             self._pause(1.0 + random.random())
             return None
@@ -166,8 +172,9 @@ class LeaderRunner:
 
     def _give_up(self, term: LeadershipTerm, *, silently: bool) -> None:
         lost = term.is_lost
-        # `silently` is true if this process was still waiting for a crashed leader's command to end. The next leader
-        # has to wait for that too. Leaving no record of this resignation makes it assume a crash and wait.
+        # A crashed leader's command may still be running, so its successor waits before starting the command. If
+        # this process resigns during that wait, it does so `silently`. The next leader then sees what looks like
+        # another crash, and also waits.
         term.resign(silently=silently)
         self._tell(f"lost the lead of {self._name}" if lost else f"resigned from {self._name}")
 
@@ -184,7 +191,7 @@ class LeaderRunner:
         become the leader in that time.
         """
         if duration_s:
-            self._tell(f"out of the election for now; standing by again in {duration_s:g} s to become the leader")
+            self._tell(f"leaving the leader election for now; standing by again in {duration_s:g} s")
             self._manager.tell(status=f"sitting out for {duration_s:g} s")
             self._pause(duration_s)
         self._signals.raise_if_stopped()

@@ -25,18 +25,24 @@ from .state_file import BEAT_S, StateFile
 
 MESSAGE_BYTES = 8192
 AT_ONCE = 64
-"""How many messages are read in a row, so that a command that sends too many blocks nothing."""
+"""The maximum number of status messages to read in one go. Without a limit, a flood of messages from the supervised
+program could keep this process from its other work.
+"""
 
 OURS = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")
-"""Variables that the service manager set for this process. The command must not inherit them."""
+"""The environment variables that systemd sets for `holdfast lead` itself. They must not be
+passed on to the user's program.
+"""
 
 
 class NotifySocket:
     """A receiver of systemd-style status messages (sd_notify) that a supervised command sends
     through a socket or a pipe.
 
-    Start the command with the variables in ``environment`` and the file descriptors in ``inherits``. Create this object
-    early, so that its pipe gets a file descriptor below 10. Some shells cannot write to higher ones.
+    The attributes ``environment`` and ``inherits`` hold the environment variables and file
+    descriptors to pass to the command.
+
+    Create this object early, so that its pipe gets a file descriptor below 10. Some shells cannot write to higher ones.
     """
 
     def __init__(self) -> None:

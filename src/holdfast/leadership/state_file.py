@@ -16,10 +16,12 @@ from ..processes.process_table import process_space, process_start
 Wanted = Literal["ready", "leading", "alive"]
 
 BEAT_S = 2.0
-"""How often the file is written at least, as a sign of life."""
+"""The longest interval, in seconds, between two writes of the state file. Each write shows health probes
+that `holdfast lead` is alive.
+"""
 
 SILENT_S = 30.0
-"""A process that has not written its file for so long is taken to hang."""
+"""If the state file has not been updated for this many seconds, health probes report `holdfast lead` as hung."""
 
 
 class LeaderState(NamedTuple):
@@ -89,7 +91,7 @@ def probe(path: str, wanted: Wanted) -> tuple[bool, str]:
         state = LeaderState(**fields)
         has_ended = process is not None and _has_ended(*process)
     except FileNotFoundError:
-        return False, f"{path} does not exist: no `holdfast lead --state {path}` runs"
+        return False, f"{path} does not exist: `holdfast lead --state {path}` is not running"
     except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
         raise Misuse(f"{path} was not written by `holdfast lead --state`") from None
     if has_ended:
@@ -100,7 +102,10 @@ def probe(path: str, wanted: Wanted) -> tuple[bool, str]:
     if state.serves and wanted != "alive" and silent_s >= ttl_s + BEAT_S:
         return (
             False,
-            f"no sign of life for {silent_s:.0f} s, so its lease has expired; the last status was: {state.status}",
+            (
+                f"the leader has shown no sign of life for {silent_s:.0f} s, so its lease has expired; the last "
+                f"status was: {state.status}"
+            ),
         )
     is_well = {"alive": True, "leading": state.serves, "ready": state.serves or state.stands_by}
     return is_well[wanted], state.status

@@ -16,24 +16,29 @@ from .policy import RestartPolicy
 from .signals import SignalHandler
 
 LOOK_S = 0.25
-"""How often a leader checks its lease; a leader with a short lease does so after a tenth of it."""
+"""The interval, in seconds, at which a leader checks that its lease is still valid. If a tenth of the lease's TTL is
+shorter, that is used instead.
+"""
 
 CLOSING_S = 1.0
-"""How long resigning waits at most while the leader's record is being written."""
+"""A timeout in seconds. Before a leader resigns, it waits at most this long for its background thread to finish
+publishing a status update.
+"""
 
 
 class LeadershipTerm:
-    """One term of this process as the leader in `holdfast lead`. It tracks whether the
-    supervised command may still run.
+    """One period during which this `holdfast lead` process is the elected leader.
+
+    The user's program may run only during that period. This object tracks how much time the program has left.
     """
 
     def __init__(self, leadership: Leadership, policy: RestartPolicy, signals: SignalHandler, ttl_s: float) -> None:
         self.look_s = min(LOOK_S, ttl_s / 10)
         self.margin_s = min(0.5, ttl_s / 20)
-        """How long before the end of the lease the command must have ended."""
+        """A safety margin: the user's program must have exited this many seconds before the leader's lease expires."""
 
         self.request: HandOverRequest | None = None
-        """The request to hand over to another machine, once there is one."""
+        """The request that this process hand over the leadership to another machine, or None if nobody has asked."""
 
         self._leadership = leadership
         self._policy = policy
@@ -63,16 +68,17 @@ class LeadershipTerm:
 
     @property
     def silent(self) -> str:
-        """The name of the election's previous leader if it went silent, that is, died without resigning.
-        Otherwise an empty string.
+        """The name of the election's previous leader, if that leader died without resigning. In all
+        other cases, an empty string.
         """
         before = self._leadership.predecessor
         return "" if before is None or before.resigned else before.owner
 
     @property
     def left_s(self) -> float:
-        """How many more seconds the user's command may run if this process cannot renew its
-        lease as the elected leader.
+        """The seconds left until the leader's lease expires, minus a safety margin.
+
+        Unless the lease is renewed, the program that `holdfast lead` supervises must have exited by then.
         """
         return self._leadership.remaining_s - self.margin_s
 
@@ -96,8 +102,9 @@ class LeadershipTerm:
     def note(self, state: str, step: str, *, serves: bool = False) -> None:
         """Publish this leader's ``state``, such as "running", so that other processes can see it.
 
-        ``step`` is a line for the election's log of leader changes, such as "CMD is ready". That log covers only the
-        leader's start-up. Pass ``serves=True`` when the start-up is complete; the steps of later calls are not logged.
+        The election also keeps a log of how each new leader started up. ``step`` is a line to add to that log.
+
+        Pass ``serves=True`` with the last step of the start-up. Later calls still publish ``state``, but log nothing.
         """
         self._leadership.note("" if self._serves else step, state=state)
         self._serves = self._serves or serves
@@ -106,8 +113,8 @@ class LeadershipTerm:
     def resign(self, *, silently: bool) -> None:
         """Give up the leadership, so that the next candidate leads at once.
 
-        Normally the server keeps a note that this leader resigned. ``silently=True`` omits that note, so the next
-        leader acts as if this one had died.
+        Normally the resignation is recorded on the server. With ``silently=True`` it is not, and looks like a crash.
+        The next leader may then wait ``hold_off_s`` seconds before it starts the user's program.
         """
         self._closing = True
         self._noted.set()

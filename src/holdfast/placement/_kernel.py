@@ -2,8 +2,8 @@
 
 Python imports the compiled module of this name if there is one, and this file otherwise. The same tests run on both.
 
-This module looks up the node (server) that a key belongs to. For some algorithms, such as the hash ring, it also has
-the step from a key's hash to a node's index.
+This module hashes keys and looks up the node (server) that each belongs to. It also contains the data structures that
+some algorithms search, such as the hash ring.
 
 Code that need not be fast has no C version. It is in `base`, `view` and the module of each algorithm.
 """
@@ -122,11 +122,12 @@ class Ring:
                 yield owner
 
     def changed(self, slot: int, added: Iterable[int], removed: Iterable[int], names: Sequence[str | None]) -> Self:
-        """Return a copy of this hash ring in which the server with the index ``slot`` has gained the points ``added``
-        and lost the points ``removed``.
+        """Return a copy of this hash ring in which one server has gained the points ``added`` and
+        lost the points ``removed``.
+
+        ``names`` is the list of all servers. ``slot`` is the changed server's index in that list.
         """
-        # `names` lists the names of all servers by index. If two servers have the same point,
-        # their names decide the order.
+        # If two servers have a point at the same position, the server whose name sorts first comes first on the ring.
         points, owners = list(self.points), self.owners[:-1]
         for point in removed:
             at = bisect_left(points, point)

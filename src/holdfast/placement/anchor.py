@@ -1,15 +1,17 @@
 """Consistent hashing by AnchorHash, which allows any node to be removed (Mendelson et al., "AnchorHash: a
 scalable consistent hash", 2020).
 
-There are ``capacity`` buckets. Each has one node or counts as removed, and most may be removed. A key's hash selects a
-bucket. If that bucket is removed, the key is hashed again, over the buckets that were still in use right after that
-removal. This repeats until the key reaches a bucket with a node.
+There are ``capacity`` buckets, often far more than there are nodes. Each node has one bucket. All
+other buckets count as removed.
+
+A key's hash selects a bucket. If that bucket is removed, the key is hashed again, over the buckets that were still in
+use right after that removal. This repeats until the key reaches a bucket with a node.
 
 So the order of removals is part of the state. A new node takes the bucket that was removed last.
 
-The first bucket is ``mix(hash) % capacity``. If bucket b is removed, and n buckets remained in use at that time, the
-next one is ``mix(hash + (b + 1) * 0x9E3779B97F4A7C15) % n``. That number may name a bucket that was already removed by
-then. As in the paper, each removal moves the last bucket in use into the gap, and the key follows these moves.
+The first bucket is ``mix(hash) % capacity``. Suppose that bucket b is removed, and that its removal left n buckets in
+use. The key then goes to position ``mix(hash + (b + 1) * 0x9E3779B97F4A7C15) % n`` in the list of those n buckets. As
+in the paper, that list starts in numerical order, and each removed bucket is replaced by the list's last entry.
 """
 
 from __future__ import annotations
@@ -111,8 +113,8 @@ class Anchor(Placement):
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> AnchorBuckets:
         if len(names) > self._capacity:
             raise Misuse(
-                f"capacity={self._capacity} is too low for {len(names)} nodes, as it is the maximum number of "
-                "nodes: choose a capacity with room to grow, since changing it later moves most keys"
+                f"capacity={self._capacity} is too low for {len(names)} nodes: set it to the most nodes you "
+                "will ever need, because changing it later moves most keys"
             )
         buckets = AnchorBuckets(self._capacity)
         for bucket in range(self._capacity - 1, len(names) - 1, -1):
@@ -133,8 +135,8 @@ class Anchor(Placement):
         removed = cast(AnchorBuckets, table.finder).removed
         if not removed:
             raise Misuse(
-                f"capacity={self._capacity} allows no further node: create a new placement with a higher "
-                "capacity, but note that this moves most keys"
+                f"cannot add a node, because the limit capacity={self._capacity} is reached: create a new "
+                "Anchor with a higher capacity, but note that this moves most keys"
             )
         return removed[-1]
 
@@ -151,9 +153,8 @@ class Anchor(Placement):
         empty = [slot for slot, name in enumerate(names) if name is None]
         if not all(map(is_whole, gone)) or sorted(gone) != empty:
             raise Misuse(
-                "the saved AnchorHash state is not valid: the field 'removed' must contain each empty slot, "
-                f"that is, the indexes of the removed nodes ({empty}), in the order of their removal, not "
-                f"{shown(removed)}"
+                f"the saved AnchorHash state is not valid: 'removed' is {shown(removed)}, but must list the "
+                f"indexes of the removed nodes ({empty}) in the order of their removal"
             )
         super()._restore(names, nodes)
         if gone and nodes:
@@ -171,9 +172,9 @@ class Anchor(Placement):
 
     @staticmethod
     def _used(gone: list[int], size: int) -> int:
-        # Return how far a list of `size` nodes can be shortened without changing any lookup. `gone` has the indexes of
-        # the removed nodes, in order of removal. For example, size 5 and gone [4, 3, 0] give the length 3: nodes 4
-        # and 3 were removed first, and from the end, so it is as if they had never been added.
+        # Return the shortest length to which a list of `size` nodes can be cut without moving any key. `gone` has the
+        # indexes of the removed nodes, in order of removal. If the first removals were from the end of the list, it is
+        # as if those nodes had never been added. For example, `_used([4, 3, 0], 5)` is 3.
         for slot in gone:
             if slot != size - 1:
                 break

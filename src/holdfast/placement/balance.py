@@ -15,7 +15,9 @@ from .node import Node
 from .ring import HashRing
 
 SAMPLE = 1 << 16
-"""How many keys are looked up if shares can't be computed."""
+"""The sample size for estimating each node's share of the keys. Sampling is used for algorithms whose shares
+cannot be computed exactly.
+"""
 
 
 class NodeLoad(NamedTuple):

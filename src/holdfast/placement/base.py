@@ -62,7 +62,9 @@ class Placement(PlacementView):
     # Each placement algorithm is a subclass that overrides some of the following methods.
 
     def _hasher_of(self, hash: str) -> Hasher | None:
-        """Return the function that hashes keys."""
+        """Return the hash function whose name is ``hash``, such as "md5". Return None for the
+        default, XXH64, which is built in.
+        """
         return hasher_of(hash)
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
@@ -118,8 +120,8 @@ class Placement(PlacementView):
             if not self.removes_any and slot != len(table.names) - 1:
                 last = table.names[-1]
                 raise Unsupported(
-                    f"{type(self).__name__} can remove only its last node, {last!r}; to remove any other "
-                    "node, use one of the hashing algorithms 'Choose' or 'Anchor' instead"
+                    f"{type(self).__name__} can remove only its last node, {last!r}, which was added most "
+                    "recently; to remove other nodes, use the class Anchor or the class Choose instead"
                 )
             rest = {other: kept for other, kept in table.state.nodes.items() if other != name}
             self._publish(table, self._without(table, slot), rest, SlotChange(slot, name, node, None))
@@ -153,14 +155,17 @@ class Placement(PlacementView):
     # The following methods plan data migrations between placements, and copy or serialize a placement.
 
     def plan(self, after: Placement, *, keys: Iterable[Key] | None = None, replicas: int = 1) -> Plan:
-        """Return a plan of the data to move between servers when the nodes change from those of this
-        object to those of ``after``.
+        """Return a plan for moving data between servers after a change of nodes. This object has the old nodes, and
+        ``after`` has the new ones.
 
         Each step of the plan copies a range of hashes. If you pass ``keys=``, each step copies some of those keys
-        instead. Pass ``replicas=`` if each key is stored on several nodes, namely those that `get_nodes` returns.
+        instead. Algorithms other than hash rings need ``keys``, and raise `Unsupported` without them.
 
-        Algorithms other than hash rings need ``keys``, and raise `Unsupported` without them. Raises `Misuse` if this
-        object and ``after`` differ in anything but their nodes, such as the algorithm or the hash function.
+        ``replicas=`` is the number of copies of each key. The plan assumes that you choose
+        their nodes with `get_nodes`.
+
+        Raises `Misuse` if this object and ``after`` differ in anything but their nodes, such as the
+        algorithm or the hash function.
         """
         from .plan import make_plan
 

@@ -52,9 +52,9 @@ class BoundedLoads:
         self._table: Table | None = None
         # Maps each node to its load limit, as a fraction of the total number of keys.
         self._bounds: dict[str, Fraction] = {}
-        # A node's load limit shrinks as keys are removed. As long as the total number of keys stays above `_tight`, no
-        # node exceeds its limit, so no keys have to move.
-        self._tight = -1
+        # Each node may hold only a fraction of all keys. So when keys are removed from some nodes, another node can end
+        # up with too large a fraction. That cannot happen while the total number of keys is above this threshold.
+        self._overload_threshold = -1
 
     @property
     def placement(self) -> Placement:
@@ -104,7 +104,8 @@ class BoundedLoads:
             return {name: len(self._keys_on.get(name, ())) for name in sorted({*nodes, *self._keys_on})}
 
     def place(self, key: Key) -> str:
-        """Assign a key to a node, remember the assignment, and return the node. No other key moves.
+        """Assign a key to a node, remember the assignment, and return the node. Unlike `release`,
+        this never moves other keys.
 
         A key that was placed before keeps its node, unless the node was removed.
         """
@@ -121,18 +122,21 @@ class BoundedLoads:
             return self._put(raw, key, placement, len(self._node_of) + 1)
 
     def release(self, key: Key) -> Moves:
-        """Undo the assignment of ``key`` to a node. Return any other keys that must move as a result.
+        """Remove ``key`` from the node to which it was assigned. Return any other keys that must move as a result.
 
-        A node's limit is a fraction of the total number of keys, so all limits shrink when a key is released. A node
-        that was full may then have to give up keys.
+        Each node may hold only a certain fraction of all keys. With one key fewer in total, a full node may exceed its
+        fraction and have to give up keys.
         """
         raw = key_bytes(key)
         with self._writing:
             if raw not in self._node_of:
-                raise Misuse(f"cannot release the key {key!r}: it was not placed with place(), or was released before")
+                raise Misuse(
+                    f"cannot release the key {key!r}, which is not assigned to any node: it was not placed with "
+                    "place(), or was already released"
+                )
             self._take(raw)
             placement = self._current()
-            return self._settled(placement) if len(placement) and len(self) <= self._tight else {}
+            return self._settled(placement) if len(placement) and len(self) <= self._overload_threshold else {}
 
     def settle(self) -> Moves:
         """Reassign keys after nodes (servers) were added or removed. Return the keys that moved, each
@@ -163,7 +167,7 @@ class BoundedLoads:
         for raw in _ranked(moving):
             key, old = moving[raw]
             moved[key] = old, self._put(raw, key, placement, count)
-        self._tight = max((self._tight_for(name) for name in self._keys_on), default=-1)
+        self._overload_threshold = max((self._threshold_for(name) for name in self._keys_on), default=-1)
         return moved
 
     def _put(self, raw: bytes, key: Key, placement: Placement, count: int) -> str:
@@ -172,7 +176,7 @@ class BoundedLoads:
         name = next(name for name in order if len(on.get(name, ())) < math.ceil(count * bounds[name]))
         on.setdefault(name, {})[raw] = None
         self._node_of[raw] = key, name
-        self._tight = max(self._tight, self._tight_for(name))
+        self._overload_threshold = max(self._overload_threshold, self._threshold_for(name))
         return name
 
     def _take(self, raw: bytes) -> None:
@@ -181,7 +185,7 @@ class BoundedLoads:
         if not self._keys_on[name]:
             del self._keys_on[name]
 
-    def _tight_for(self, name: str) -> int:
+    def _threshold_for(self, name: str) -> int:
         return math.floor((len(self._keys_on[name]) - 1) / self._bounds[name])
 
     def _current(self) -> Placement:
@@ -189,9 +193,9 @@ class BoundedLoads:
         table = placement._table  # pyright: ignore[reportPrivateUsage]
         if table is not self._table:
             self._table, self._bounds = table, self._bounds_of(placement)
-            # `_tight` is the number of keys at or below which a node may be over its limit, since limits shrink with
-            # the total. With new nodes, that can happen at any number of keys.
-            self._tight = sys.maxsize
+            # The nodes have changed, so any of them may now have too many keys. Set the threshold to its maximum, which
+            # forces a check for overloaded nodes.
+            self._overload_threshold = sys.maxsize
         return placement
 
     def _bounds_of(self, placement: Placement) -> dict[str, Fraction]:

@@ -38,7 +38,9 @@ def algorithm_in(data: object) -> object:
             f"this release reads up to {VERSION}: upgrade holdfast"
         )
     if "algorithm" not in fields:
-        raise Misuse("a placement's saved data lacks the field 'algorithm'")
+        raise Misuse(
+            "the saved assignment of keys to nodes lacks the field 'algorithm': pass everything that to_dict() returned"
+        )
     return fields["algorithm"]
 
 
@@ -51,14 +53,15 @@ def checked_mapping(data: object, what: str) -> dict[str, Any]:
 
 
 def checked_fields(data: object, what: str, *required: str, optional: str = "") -> dict[str, Any]:
-    """Check that the mapping ``data`` has all ``required`` fields and no others except
-    ``optional``, and return it as a dict.
+    """Check the field names of the mapping ``data``, and return it as a dict.
 
-    Raise `Misuse` otherwise. ``what`` names the data in the error message.
+    Every name in ``*required`` must be present. ``optional=`` names one more field that is allowed.
+
+    Raise `Misuse` if a field is missing or unknown. ``what`` names the data in the error message.
     """
     fields = checked_mapping(data, what)
     if missing := set(required) - fields.keys():
-        raise Misuse(f"{what} lacks {', '.join(sorted(missing))}, which it must have")
+        raise Misuse(f"{what} lacks required fields: {', '.join(sorted(missing))}")
     if unknown := fields.keys() - {*required, optional}:
         raise Misuse(
             f"{what} has unknown fields: {', '.join(sorted(map(repr, unknown)))}; remove them or check their spelling"
@@ -74,14 +77,14 @@ def checked_slots(slots: object, nodes: Mapping[str, Node]) -> tuple[str | None,
     """
     if not isinstance(slots, list | tuple):
         raise Misuse(
-            "cannot load the saved key placement: slots must be a list of names, one for each node, not "
-            f"{type(slots).__name__}"
+            "cannot load the saved assignment of keys to nodes: the field 'slots' must be a list of node "
+            f"names, not {type(slots).__name__}"
         )
     names = tuple(cast(list[str | None], slots))
     if sorted(name for name in names if name is not None) != sorted(nodes):
         raise Misuse(
             "the saved assignment of keys to nodes is invalid: its list 'slots' must contain each node once, "
-            "with null for a gap in the list"
+            "with null in place of each removed node"
         )
     return names
 

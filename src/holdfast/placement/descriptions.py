@@ -32,14 +32,14 @@ def in_words(before: Placement, after: Placement, plan: Plan) -> str:
         text += f", all to {min(targets)}"
     if len(sources) == 1:
         text += f", all from {min(sources)}"
-    text += f"; {plan.ideal:.1%} would if shares followed the weights exactly. "
+    text += f"; {plan.ideal:.1%} would move if the data were spread exactly by node weight. "
     changed = {*came, *gone, *other, *zones}
     idle = sum(step.size for step in plan.steps
                if step.target not in changed and loser(step) not in changed)  # fmt: skip
     if not idle:
         return text + "Nothing moves between nodes that did not change."
     part = idle / sum(step.size for step in plan.steps)
-    return text + f"{percent(part)} of that is between nodes that did not change."
+    return text + f"{percent(part)} of the moved data goes between nodes that did not change."
 
 
 def percent(part: float) -> str:
@@ -47,7 +47,7 @@ def percent(part: float) -> str:
 
 
 def _names_and_verb(names: Sequence[str], one: str, many: str) -> str:
-    """Return a text such as "a joins" or "5 nodes join".
+    """Join node names and a verb into a phrase, such as "cache-1 joins" or "5 nodes join".
 
     ``one`` and ``many`` are the singular and plural of the verb.
     """
@@ -62,6 +62,6 @@ def loser(step: Step) -> str:
     """Return the name of the node that gives up data in ``step``, one step of a plan for moving
     data after a change of nodes.
     """
-    # Return the node that deletes its copy in this step (`drop`). If no copy is deleted, return the node
-    # that the data is copied from.
+    # With replicas, data may be copied from one node but deleted from another. The node that deletes it is `step.drop`.
+    # If no node deletes it, fall back to the source of the copy.
     return step.source if step.drop is None else step.drop

@@ -145,5 +145,8 @@ def key_bytes(key: Key) -> bytes:
         try:
             return b"%d" % key
         except ValueError:
-            raise Misuse(f"an integer key of {key.bit_length()} bits is too long to write in decimal") from None
+            raise Misuse(
+                f"an integer key of {key.bit_length()} bits is too long to convert to decimal digits for hashing: "
+                "pass the key as bytes instead"
+            ) from None
     raise Misuse(f"a key must be str, bytes or int, not {type(key).__name__}: {shown(key)}")

@@ -1,14 +1,16 @@
 """Jump consistent hashing, which assigns keys to numbered buckets, and an extension that ranks all buckets for a key.
 
-The algorithm is by Lamping and Veach ("A fast, minimal memory, consistent hash algorithm", 2014). The code calls their
-buckets slots, and numbers them the same way.
+The algorithm is by Lamping and Veach ("A fast, minimal memory, consistent hash algorithm", 2014). In this code, the
+paper's bucket i is called slot i.
 
 A key's first slot is computed from its 64-bit hash exactly as in the paper, so other implementations agree. Imagine
 adding the slots one by one: slot n takes over the key with probability 1 / (n + 1).
 
-`walk` ranks all slots in a similar way. It inserts slot n into the ranking of the earlier slots, at any of the n + 1
-positions with equal probability. So adding a slot never reorders the others. A caller can also skip slots that have no
-node, and the rest keep their order.
+Replicas need a second choice, a third choice and so on. So `walk` ranks all slots for a key. Again, imagine adding them
+one by one. Slot n is inserted at any of the n + 1 possible ranks with equal probability.
+
+Adding a slot therefore never reorders the others. A caller can also skip slots that have no node, and
+the rest keep their order.
 """
 
 from __future__ import annotations
@@ -36,12 +38,12 @@ def jump(value: int, buckets: int) -> int:
 
 
 def walk(key_hash: int, slots: int) -> Iterator[int]:
-    """Yield the indexes of all nodes in a key's order of preference: the first gets the key,
-    the next ones its replicas.
+    """Rank the nodes for a key, and yield their indexes, best first. ``slots`` is the number of indexes to rank.
+
+    The first node stores the key. The following nodes store its replicas.
     """
-    # `slots` is how many indexes there are to order. Each position in the order has its own hash,
-    # derived from `key_hash`. No position depends on the hashes of later ones, so asking for more
-    # replicas never moves the existing ones.
+    # Jump hashing is run once per rank (first choice, second choice, and so on), each time with a different seed. Later
+    # ranks never affect earlier ones, so asking for more replicas does not move the existing ones.
     inserted: dict[int, int] = {}
     begin, end = 0, min(4, slots)
     while begin < slots:
@@ -89,8 +91,8 @@ class Jump(Placement):
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         if None in names:
             raise Misuse(
-                "the algorithm Jump can't have empty slots (gaps in its list of nodes), since only its last "
-                "node can be removed: use the algorithm Choose to remove other nodes"
+                "the Jump class can't have empty slots (removed nodes) in its list of nodes, since only its "
+                "last node can be removed: to remove other nodes, use the Choose class"
             )
         return JumpFinder(len(names))
 

@@ -25,7 +25,7 @@ MAX_SIZE = 1 << 26
 
 
 class MaglevEntries:
-    """The lookup table of Maglev hashing, which has the node for each hash."""
+    """The lookup table of Maglev hashing. It maps a key's hash to the index of a node."""
 
     # The index of an entry is the hash modulo the size of the table.
 

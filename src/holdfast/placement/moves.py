@@ -13,7 +13,7 @@ from .view import PlacementView
 
 AnyKey = TypeVar("AnyKey", bound=Key)
 CIRCLE = 1 << 64
-"""The number of hashes."""
+"""The number of possible 64-bit hash values, which is the size of the hash ring."""
 CHUNK = 16_384
 """How many keys are looked up at once."""
 
@@ -30,7 +30,9 @@ class Move(NamedTuple):
 
 
 RangeMoves = tuple[int, int, tuple[Move, ...]]
-"""The first hash of a range, the last one, and the moves of the data in this range."""
+"""A range of hash values on a hash ring, and how its data must be copied between nodes: (first hash,
+last hash, copy instructions).
+"""
 
 
 def check_pair(before: PlacementView, after: PlacementView, replicas: int) -> None:
@@ -51,8 +53,8 @@ def check_pair(before: PlacementView, after: PlacementView, replicas: int) -> No
     for placement, when in ((before, "before"), (after, "after")):
         if not len(placement):
             raise Misuse(
-                f"there are no nodes {when} the change, so there is nothing to plan: a data migration needs at "
-                "least one node both before and after"
+                f"cannot plan the data migration: there are no nodes {when} the change, but the old and the "
+                "new list of nodes each need at least one"
             )
     most = max(len(before), len(after))
     if not is_whole(replicas) or not 1 <= replicas <= most:
@@ -70,11 +72,14 @@ def _rules(placement: PlacementView) -> dict[str, object]:
 def key_moves(
     before: PlacementView, after: PlacementView, keys: Iterable[AnyKey], replicas: int = 1
 ) -> Iterator[tuple[int, list[tuple[AnyKey, Move]]]]:
-    """Find which of ``keys`` must be copied to other nodes when ``after`` replaces ``before``. Both are
-    hash rings or similar objects.
+    """Find which of ``keys`` must be copied to other nodes when the hash ring ``after`` replaces ``before``.
+    Similar algorithms work too.
+
+    ``replicas`` is the number of nodes that store each key.
+
+    The keys are checked in batches. For each batch, yield the batch's size and a list of ``(key, move)`` pairs. Each
+    `Move` says from which node to which node the key is copied.
     """
-    # The keys are looked up in chunks. For each chunk, yield its number of keys, and a list of the keys that move, each
-    # with its `Move`.
     if isinstance(keys, str | bytes):
         raise Misuse(f"keys must be a collection of keys, not one key: write [{shown(keys)}]")
     source, zones = iter(keys), _zones(before, after)
@@ -124,9 +129,8 @@ def _moves(old: Sequence[str], new: Sequence[str], zones: Mapping[str, str | Non
     """Return a `Move` for each node that needs a copy of a key, when the key's replicas change from the nodes ``old``
     to the nodes ``new``. ``zones`` maps nodes to their availability zones.
     """
-    # The best source for a new replica is a node that keeps the key, preferably in the same zone. If no node
-    # keeps the key, the source is a node that gives it up. That node must not delete the key while other nodes
-    # still have to copy from it.
+    # Prefer to copy from a node that is in both `old` and `new`, ideally in the target's zone. If there is none, copy
+    # from a node that is only in `old`. That node must not delete the key until all copies have been made.
     came = [name for name in new if name not in old]
     if not came:
         return ()

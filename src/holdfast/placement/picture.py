@@ -19,9 +19,13 @@ from .ring import HashRing
 from .svg import PALETTE, WIDTH, Canvas, fitted, wrapped
 
 SLICES = 1440
-"""The highest number of arcs that are drawn. An arc is then a quarter of a degree, which is less than a pixel."""
+"""The maximum number of arcs in a picture of a hash ring. At this number, an arc spans a quarter of a degree,
+which is less than a pixel.
+"""
 ROWS = 40
-"""The highest number of bars. If there are more nodes, one bar stands for all others."""
+"""The maximum number of bars in a chart of each node's share of the data. If there are more nodes, the last bar
+combines those that do not fit.
+"""
 COLUMN = 20
 FLOWS = 12
 LEFT, RIGHT, TOP = 40, 500, 64
@@ -37,7 +41,8 @@ class ShareBar(NamedTuple):
     """A bar in a chart that shows how much data a server has."""
 
     name: str
-    # The server's earlier fraction of all data, in a before-and-after chart. None in any other chart.
+    # The fraction of all data that the server had before servers were added or removed. None if the chart
+    # does not show such a change.
     before: float | None
     now: float
     # The colour of the bar. It is empty if the bar stands for several servers together.
@@ -66,7 +71,9 @@ def picture(placement: Placement, shares: Balance | None = None, caption: str = 
         hover = f"{name}: {shares.loads[name].share:.2%}" if name in shares.loads else name
         canvas.arcs(centre, OUTER - 30, 60, spans, paints[name], hover)
     _middle(canvas, centre, f"{len(placement):,}", "node" if len(placement) == 1 else "nodes")
-    canvas.text(centre[0], centre[1] + OUTER + 26, "hashes from 0, clockwise from the top", "small soft", "middle")
+    canvas.text(
+        centre[0], centre[1] + OUTER + 26, "hash values start at the top and increase clockwise", "small soft", "middle"
+    )
     bottom = _bars(canvas, rows, RIGHT, top, WIDTH - RIGHT - LEFT, 2 * OUTER)
     return canvas.svg(max(bottom, centre[1] + OUTER + 26) + 30)
 
@@ -184,7 +191,7 @@ def _rings(canvas: Canvas, plan: Plan, paints: Mapping[str, str], top: float) ->
     _middle(canvas, centre, f"{plan.moved:.1%}", "of the keys move" if plan.replicas == 1 else "of the copies move")
     y = centre[1] + OUTER + 26
     canvas.text(centre[0], y, "inner ring: before · outer ring: after", "small soft", "middle")
-    canvas.text(centre[0], y + 16, "in colour: what moves, by its old and its new node", "small soft", "middle")
+    canvas.text(centre[0], y + 16, "coloured arcs are data that moves; each colour is a node", "small soft", "middle")
     return y + 16
 
 
@@ -192,8 +199,8 @@ def _moving(steps: Iterable[Step]) -> Iterator[tuple[int, tuple[str, str] | None
     end = -1
     for step in steps:
         if isinstance(step, RangeStep) and step.first > end:
-            # If several replicas of a hash range move, the migration plan has a step for each of them. Draw the range
-            # only once, for the first of those steps.
+            # With replication, several steps of the plan may copy the same range of hashes. Draw the range only once,
+            # for the first of those steps.
             if step.first > end + 1:
                 yield step.first - 1, None
             yield step.last, (loser(step), step.target)
@@ -230,8 +237,9 @@ def _sliced(arcs: Sequence[tuple[int, Owner]]) -> Iterator[tuple[int, Owner]]:
             owed[owner] += min(last, end) - start + 1
             start = min(last, end) + 1
             index += last <= end
-        # The ring is drawn in equal slices, each in one owner's colour. `owed` is how much of each owner's range has
-        # not been drawn yet. Giving the slice to whoever is owed most lets many tiny ranges add up to a visible slice.
+        # The ring is drawn in equal slices, each in a single node's colour. `owed` counts the hash values that each
+        # node has on the ring so far, minus those already drawn. The node with the highest count gets this slice. That
+        # way, many tiny ranges add up to a visible slice.
         owner = max(owed, key=owed.__getitem__)
         owed[owner] -= size
         yield end, owner

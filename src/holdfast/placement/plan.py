@@ -86,9 +86,13 @@ class Plan:
     """A plan for moving data after nodes (servers) were added or removed. `Placement.plan` creates it."""
 
     before: str
-    """The fingerprint of the placement before the change."""
+    """A checksum of the old configuration: the nodes and hashing settings before the migration.
+    See `Placement.fingerprint`.
+    """
     after: str
-    """The fingerprint of the placement after the change."""
+    """A checksum of the new configuration: the nodes and hashing settings after the migration.
+    See `Placement.fingerprint`.
+    """
     algorithm: str
     hash: str
     replicas: int
@@ -97,9 +101,13 @@ class Plan:
     keys: int | None
     """How many keys were examined. None if the plan is for ranges, which cover all possible keys."""
     ideal: float
-    """The share of copies that would move if each node had exactly the share that its weight entitles it to."""
+    """The fraction of the stored data that this migration would move if data were always spread exactly in proportion
+    to the nodes' weights. All replicas are counted.
+    """
     steps: tuple[Step, ...]
-    """The steps in the order in which they must be done. Ranges are sorted and do not overlap."""
+    """The copy operations of this migration, in the order in which they must be done. If they copy ranges of hash
+    values, the ranges are sorted and do not overlap.
+    """
 
     @property
     def moved(self) -> float:
@@ -155,8 +163,9 @@ class Plan:
         return ranges[start:stop]
 
     def place(self, key: Key) -> int:
-        """Return the position of ``key`` on the hash ring, which is its hash. A migration plan uses it to tell which of
-        the ranges to be copied contains the key.
+        """Return the hash of ``key``, which is its position on the hash ring.
+
+        This migration plan copies data by ranges of hashes. The result tells which range the key is in.
         """
         hasher = hasher_of(self.hash)
         return hash_key(key) if hasher is None else hasher(key_bytes(key))
@@ -250,11 +259,13 @@ class Plan:
         for count in (replicas, copies, 0 if keys is None else keys):
             if not is_whole(count) or count < 0:
                 raise Misuse(
-                    "the fields replicas, copies and keys of a saved plan must be non-negative "
-                    f"whole numbers, not {shown(count)}"
+                    "cannot load the saved plan for moving keys: 'replicas', 'copies' and 'keys' must be "
+                    f"non-negative whole numbers, but one of them is {shown(count)}"
                 )
         if isinstance(ideal, bool) or not isinstance(ideal, int | float):
-            raise Misuse(f"the field ideal must be a number in a saved plan, not {shown(ideal)}")
+            raise Misuse(
+                f"cannot load the saved plan for moving keys: the field 'ideal' must be a number, not {shown(ideal)}"
+            )
         hasher_of(texts["hash"])
         if keys is None:
             _check_order(cast(tuple[RangeStep, ...], steps))
@@ -265,8 +276,11 @@ class Plan:
 
 
 def make_plan(before: PlacementView, after: PlacementView, keys: Iterable[Key] | None, replicas: int) -> Plan:
-    """Return a plan of which data to move between servers when ``after`` replaces ``before``. Both are
-    hash rings or similar objects.
+    """Return a plan for moving data between servers when the hash ring ``after`` replaces ``before``.
+    Similar algorithms work too.
+
+    ``keys`` are the keys to plan for. If it is None, the plan covers ranges of hashes instead. ``replicas`` is the
+    number of servers that store each key.
     """
     # Neither placement may be changed during this call.
     check_pair(before, after, replicas)

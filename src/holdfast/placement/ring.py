@@ -26,7 +26,9 @@ from .node import Node
 LAST = (1 << 64) - 1
 """The highest hash."""
 MAX_POINTS = 1 << 20
-"""The most points that one node may have: ``points * weight`` must not be higher."""
+"""The maximum number of points (virtual nodes) that one server may have on a hash ring. A server's number is its weight
+times the ring's option ``points=``.
+"""
 
 
 MAX_RING_POINTS = 1 << 24

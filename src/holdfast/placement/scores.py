@@ -25,12 +25,19 @@ from ._kernel import Finder, native, xxh64
 from .node import Node
 
 BITS = 47
-"""Logarithms are integers in units of 2**-BITS. The largest, 64, is then 2**53, so a double can hold each exactly."""
+"""The number of fractional bits in the fixed-point logarithms from which rendezvous scores are computed.
+
+The logarithms go up to 64, which is stored as 64 * 2**47 = 2**53. A double can hold all integers up to that exactly.
+"""
 LINES = 10
-"""The table divides the range from 1 to 2 into 2**LINES parts. Interpolation is at most 2e-7 too high."""
+"""The number of index bits of the lookup table for log2(x). The table divides the range from x = 1 to
+2 into 2**LINES intervals.
+
+Linear interpolation within an interval overestimates -log2(x) by at most 2e-7.
+"""
 _MASK = (1 << 64) - 1
-# `_REST` is the number of bits of precision for interpolating between two entries of the logarithm table. With more,
-# the multiplication would overflow 64 bits.
+# The precision, in bits, of the interpolation between two entries of the logarithm table. Interpolating multiplies the
+# entries' difference by a number of this many bits, and the product must fit into 64 bits.
 _REST = BITS - LINES - 11
 
 
@@ -121,9 +128,11 @@ class Scores:
 def scores_of(
     names: tuple[str | None, ...], nodes: Mapping[str, Node], known: Mapping[str, int] = MappingProxyType({})
 ) -> Scores:
-    """Return a `Scores` object, which ranks ``nodes`` for any key by rendezvous hashing.
+    """Return a `Scores` object, which ranks nodes for any key by rendezvous hashing.
 
-    The object identifies each node by its index in ``names``, a list of node names with None for unused indexes.
+    ``nodes`` maps each node's name to its settings, such as its weight. ``names`` gives each node an index: its
+    position in that tuple. A removed node may leave a None there.
+
     ``known`` maps node names to their hashes, if these were computed earlier.
     """
     slots = {name: slot for slot, name in enumerate(names) if name is not None}

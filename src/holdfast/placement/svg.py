@@ -93,7 +93,7 @@ def fitted(names: Iterable[str], width: float, size: float = 13) -> dict[str, st
 
 
 def wrapped(text: str, width: float, size: float = 13) -> list[str]:
-    """Split ``text`` into lines that fit into ``width``."""
+    """Split ``text`` into lines that are at most ``width`` pixels wide at the font size ``size``."""
     lines = [""]
     for word in text.split(" "):
         word = _cut(word, width, size, 0.5)

@@ -29,13 +29,15 @@ class PlacementState:
     """
 
     nodes: Mapping[str, Node]
-    # Maps each node's name to its zone, such as a rack, and is empty if no node has one. A zone is written as a tuple:
-    # ("rack-1",), or ("of its own", name) for a node without a zone.
+    # Maps each node's name to its zone, such as ("rack-1",). A node without a zone counts as a zone by itself, and gets
+    # the unique value ("of its own", name). If no node has a zone, the whole mapping is empty.
     zones: Mapping[str, tuple[str, ...]]
     sizes: Mapping[tuple[str, ...], int]
     """The number of nodes in each zone."""
     scores: Scores | None = None
-    """Computed when the order of the nodes is first needed."""
+    """An object that ranks the nodes for a key by rendezvous hashing, to choose where the key's replicas go.
+    None until it is first needed.
+    """
 
 
 class PlacementView(Lookup):
@@ -50,15 +52,21 @@ class PlacementView(Lookup):
     weighted: ClassVar[bool] = True
     """Whether nodes may have weights."""
     removes_any: ClassVar[bool] = True
-    """Whether any node can be removed, and not only the last one."""
+    """Whether this algorithm allows removing any node. If False, only the most recently added node can be removed."""
     minimal: ClassVar[bool] = True
-    """Whether a change of nodes never moves a key between two nodes that stay."""
+    """Whether this algorithm moves as few keys as possible: when a node is added or removed, keys move
+    only to or from that node.
+    """
     ordered: ClassVar[bool] = False
-    """Whether the nodes of a key depend on the order in which nodes were added and removed."""
+    """Whether the order in which nodes were added and removed affects which nodes a key is assigned to."""
     options: ClassVar[tuple[str, ...]] = ()
-    """The keyword arguments of this algorithm alone. Each is also an attribute."""
+    """The names of the constructor arguments that are specific to this algorithm, such as "capacity". An instance has
+    an attribute for each of them.
+    """
     history: ClassVar[tuple[str, ...]] = ()
-    """The fields of `to_dict` that record the order in which nodes were added and removed; only if ``ordered``."""
+    """The names of the fields in this algorithm's saved data that record the order in which nodes were added and
+    removed. It is empty if that order does not matter.
+    """
 
     _hash: str
 
@@ -89,8 +97,8 @@ class PlacementView(Lookup):
         if not 1 <= n <= left:
             without = " that are not excluded" if excluded else ""
             raise Misuse(
-                f"n must be from 1 to {left} (the number of nodes{without}), not {shown(n)}: n is how many nodes "
-                "to return for the key"
+                f"n must be from 1 to {left}, not {shown(n)}: it is how many nodes to return for the key, and "
+                f"there are {left} nodes{without}"
             )
         return list(islice(self._preference(table, table.hash(key), excluded), n))
 
@@ -108,8 +116,8 @@ class PlacementView(Lookup):
         rings have no such ranges, and raise `Unsupported`.
         """
         raise Unsupported(
-            f"{type(self).__name__} has no ranges of hashes: unlike HashRing, it assigns each key separately; "
-            "to plan a data migration, list the keys with keys="
+            f"{type(self).__name__} assigns keys to nodes one by one, not by ranges of hashes as HashRing "
+            "does: to plan a data migration, list the keys with plan(after, keys=...)"
         )
 
     def _order(self, table: Table, key_hash: int) -> Iterator[str]:

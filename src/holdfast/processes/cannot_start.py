@@ -14,7 +14,7 @@ class CannotStart(HoldfastError):
 
     def __init__(self, command: str, error: OSError) -> None:
         program = shutil.which(command)
-        hint = f"; a command line for the shell begins with sh -c: sh -c {command!r}" if " " in command else ""
+        hint = f"; to run this as a shell command, write: sh -c {command!r}" if " " in command else ""
         super().__init__(f"cannot run {command!r}: {_explain(command, program, error)}{hint}")
         self.code = 127 if isinstance(error, FileNotFoundError) and program is None else 126
 
@@ -34,7 +34,7 @@ def _explain(command: str, program: str | None, error: OSError) -> str:
         return "it was built for another system, whose loader does not exist here"
     if os.path.dirname(command):
         return "there is no such file"
-    hint = f"; for the file in this folder, write ./{command}" if os.path.exists(command) else ""
+    hint = f"; to run the file of that name in the current folder, write ./{command}" if os.path.exists(command) else ""
     return f"command not found{hint}"
 
 

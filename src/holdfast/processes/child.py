@@ -18,7 +18,7 @@ from .environment import inherited_files
 from .process_table import children, is_group_running
 
 KILL = getattr(signal, "SIGKILL", signal.SIGTERM)
-"""The signal that no process can ignore. On Windows, SIGTERM is one, too."""
+"""The signal that kills a process unconditionally. Windows has no SIGKILL, but its SIGTERM has the same effect."""
 
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36
 

@@ -64,4 +64,8 @@ def _open_files() -> list[int]:
 
 
 _STARTED_WITH = [file for file in _open_files() if _can_be_inherited(file)]
-"""Listed when this module is imported, because some libraries later open files that commands would inherit."""
+"""The inheritable file descriptors that this process was started with.
+
+They are listed at import time, before libraries open files of their own. Those files must not be
+passed on to child processes.
+"""

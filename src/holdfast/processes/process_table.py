@@ -28,7 +28,10 @@ class ProcessState(NamedTuple):
 
 
 def _read(stat: Path) -> ProcessState | None:
-    """Return what a file /proc/PID/stat says, or None if the process has gone."""
+    """Return a process's id, state, parent, process group and start time, or None if the process no longer exists.
+
+    ``stat`` is the path of its file /proc/PID/stat.
+    """
     try:
         state, parent, group, *others = stat.read_text(errors="replace").rpartition(")")[2].split()
     except OSError:

@@ -25,9 +25,12 @@ ASKING_TO_END = signals_named("SIGTERM", "SIGINT", "SIGQUIT")
 FROM_TERMINAL = signals_named("SIGINT", "SIGQUIT")
 
 INSIST_S = 1.0
-"""For how long further signals are ignored once one has ended the wait for the lock.
+"""How many seconds ``holdfast run`` gets for a clean exit when a signal such as Ctrl-C
+interrupts its wait for the lock.
 
-Leaving the queue takes milliseconds, unless the engine does not answer."""
+Further signals are ignored during that time, so that the process can leave the lock's queue. That normally takes
+milliseconds. Afterwards, another signal ends the process at once.
+"""
 
 
 def run(
@@ -74,9 +77,12 @@ def run(
             signals.forward_to(child)
             code = child.wait()
             if not lease.is_held or signals.asked_to_end:
-                child.end(grace_s)  # processes that the command started may still run
+                child.end(grace_s)  # stop any processes that the command has left running
             elif child.left_behind():
-                tell("CMD has ended, and the lock with it, but processes that CMD started still run")
+                tell(
+                    "the command has ended and its lock is being released, but processes that it started are "
+                    "still running"
+                )
     return shell_code(code)
 
 
@@ -90,7 +96,7 @@ class _Signals:
 
     def __init__(self) -> None:
         self.asked_to_end = False
-        """Whether a signal was forwarded that usually ends a command."""
+        """Whether this process has forwarded SIGTERM, SIGINT or SIGQUIT to the command that it runs."""
 
         self._child: ChildProcess | None = None
         # OS signals received while the child process was starting, to forward later.

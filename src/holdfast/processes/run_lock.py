@@ -23,14 +23,24 @@ from ..sync.lock import Lock
 from .process_table import ancestors
 
 JOINING = b"holdfast run: joins those that share the lock"
-"""The payload of a claim on ``lock:NAME`` by a command that will not hold this lock alone."""
+"""A marker on a request for the exclusive lock. It tells other processes that the requester wants only shared access,
+and will release the exclusive lock as soon as it has that.
+"""
 
 JOINING_S = 2.0
-"""How long a command that must not wait still waits for others that are joining, which takes milliseconds."""
+"""Extra seconds that ``holdfast run`` may wait for shared access to a lock, even if its timeout is 0.
+
+Commands get shared access one at a time, and each takes a few milliseconds. Without the extra time, commands that start
+together could make each other fail.
+"""
 
 MOST_HOLDERS = 10_000
 UNCOUNTED = 1 << 14
-"""How many commands with ``holders=None`` fit beside those that are counted."""
+"""The number of permits of a shared lock that are reserved for commands with no limit on concurrent
+holders (``holders=None``).
+
+Each such command takes one permit. A command with a limit of N holders takes 1/N of the unreserved permits.
+"""
 
 
 class HeldLock(NamedTuple):
@@ -45,15 +55,16 @@ class HeldLock(NamedTuple):
 class RunLock:
     """The lock that ``holdfast run`` holds while it runs a command.
 
-    With ``holders=1``, the command runs alone. A higher number lets that many commands share the lock, and None means
-    no limit. ``tell`` is a callback that gets a message for the user if the command has to wait.
+    With ``holders=1``, the command runs alone. A higher number lets that many commands run at once, and None means no
+    limit. ``tell`` is a callback that gets a message for the user if the command has to wait.
 
-    Two locks work together here. ``lock:NAME`` is the ordinary exclusive lock that `Client.lock` returns, and supplies
-    all fencing tokens. ``shared:NAME`` can have several holders.
+    It is built from two separate locks. ``lock:NAME`` is the ordinary exclusive lock that `Client.lock` returns. It
+    supplies all fencing tokens. ``shared:NAME`` can have several holders.
 
-    A command that shares takes ``lock:NAME`` only until it has acquired ``shared:NAME``. A command that
-    runs alone keeps ``lock:NAME``, and waits for the holders of ``shared:NAME`` to finish. No later command
-    can overtake it meanwhile.
+    Every command first acquires ``lock:NAME``. What follows depends on the mode:
+
+    - In shared mode, it acquires ``shared:NAME`` and then releases ``lock:NAME``.
+    - In exclusive mode, it keeps ``lock:NAME``, so nobody can overtake it. It waits until ``shared:NAME`` is free.
     """
 
     def __init__(
@@ -99,8 +110,9 @@ class RunLock:
     def _take_alone(self, until: float) -> HeldLock | None:
         """Get exclusive access for ``holdfast run``, and return the lease and fencing token. ``until`` is the deadline.
 
-        First take the exclusive lock, which keeps newcomers out. Then wait for the current holders of the shared lock
-        to finish. Return None if the exclusive lock was lost during that wait.
+        There are two separate locks, an exclusive one and a shared one. First take the exclusive lock, which keeps new
+        commands from starting. Then wait until all holders of the shared lock have finished. Return None if the
+        exclusive lock was lost during that wait.
         """
         share = self._share
         if share is not None and monotonic() >= until and self._claims(share.turnstile):
@@ -118,10 +130,13 @@ class RunLock:
         return HeldLock(lease, lease.token) if lease.is_held else None
 
     def _join(self, until: float) -> HeldLock | None:
-        """Get shared access for ``holdfast run``, and return the lease and fencing token. ``until`` is the deadline.
+        """Acquire the lock of ``holdfast run`` in shared mode, and return the lease and fencing token.
+        ``until`` is the deadline.
 
-        Take the exclusive lock, acquire the shared lock, and release the exclusive lock again. If the exclusive
-        lock was lost in between, another process may have taken it and be running alone. In that case, give up the
+        This uses two separate locks. First take the exclusive lock, which ensures that no command is running in
+        exclusive mode. Then acquire the shared lock, and release the exclusive one.
+
+        If the exclusive lock was lost in between, an exclusive command may have started. In that case, release the
         shared lock and return None.
         """
         assert self._share is not None
@@ -172,11 +187,13 @@ class RunLock:
         return not owners.isdisjoint(f"{host}:{pid}" for pid in ancestors())
 
     def _is_busy_only_briefly(self) -> bool:
-        """Return whether the exclusive lock is busy only for a moment.
+        """Return whether the exclusive lock of ``holdfast run`` is about to become free.
 
-        A process that wants the shared lock holds the exclusive lock just until it gets the shared one. So the
-        exclusive lock will soon be free if two things are true. Only such processes hold or wait for it, and none of
-        them is stuck waiting for the shared lock.
+        Every command must take the exclusive lock first. A command in shared mode then acquires a second, shared lock,
+        and releases the exclusive one right away.
+
+        So return True if all holders and waiters of the exclusive lock are in shared mode, and nobody is
+        waiting for the shared lock.
         """
         assert self._share is not None
         return all(claim.payload == JOINING for claim in self._claims(self._lock.turnstile)) and all(

@@ -20,8 +20,9 @@ from ..errors import Misuse, Unsupported
 RenewerKind = Literal["here", "process"]
 
 HANG_S = 30.0
-"""The default of ``hang_s``: a program whose own renewer has not run for this long counts as hung, and its leases are
-not renewed any more."""
+"""The default for ``hang_s``, in seconds. A helper process renews a stalled program's leases for at most this long.
+After that, it treats the program as hung and lets the leases expire.
+"""
 
 
 def helper_for(
@@ -55,8 +56,8 @@ def helper_for(
         )
     if not capabilities.renewed_by_any:
         raise Unsupported(
-            f"renewer='process' cannot be used on {capabilities.engine}, where a lease ends with its client's "
-            "own connection or session: no other process can renew it"
+            f"renewer='process' cannot be used on {capabilities.engine}: leases there are tied to the "
+            "client's own connection or session, so a helper process cannot renew them"
         )
     url = target_or_default(target)
     if not isinstance(url, str):

@@ -25,19 +25,23 @@ from ..model import State
 from .shared_table import TABLE_FD, SharedTable, TableLease
 
 RENEW_SHARE = 1 / 2
-"""How much of a lease has passed when this process renews it. That is later than the program's own renewer does it."""
+"""The fraction of a lease's TTL after which the helper process renews the lease. The main program normally renews
+earlier, so the helper steps in only if the program is late.
+"""
 
 MANY_FDS = 1 << 16
 
 LEAST_PAUSE_S, MOST_PAUSE_S = 0.002, 5.0
 MOST_CALL_S = 5.0
 ENDS_IN_S = 0.5
-"""How long calls under way may take after the program has ended."""
+"""How many seconds the helper process stays alive after the main program has exited, so that lease
+renewals in progress can finish.
+"""
 
 
 class SharedLease(NamedTuple):
-    """A lease that this helper process renews on behalf of the main program, with its row number in the
-    shared-memory table of leases.
+    """A lease that the main program has listed in shared memory, so that a helper process can renew it. ``row`` is
+    its position in that list.
     """
 
     row: int
@@ -45,7 +49,9 @@ class SharedLease(NamedTuple):
 
     @property
     def due(self) -> float:
-        """The time at which to renew the lease on its holder's behalf, if the holder has not renewed it by then."""
+        """The time at which the helper process should renew this lease, unless the main
+        program has renewed it first.
+        """
         return self.lease.deadline - trusted_s(self.lease.claim.ttl_s) * (1 - RENEW_SHARE)
 
 
@@ -81,8 +87,8 @@ class RenewalLoop:
         self._start = start
         self._renewals: RenewalQueue[SharedLease] = RenewalQueue(MOST_CALL_S)
         self._under_way: set[int] = set()
-        # This holds the leases that no longer exist on the server. It maps each lease's number to the deadline that the
-        # lease had when the server reported this.
+        # The leases that the server has reported as gone. Each key is a lease's number, and the value is its deadline
+        # at the time of that report.
         self._gone: dict[int, float] = {}
 
     def run(self, link: BlockingLink) -> None:
@@ -94,10 +100,10 @@ class RenewalLoop:
             self.changed.wait(self.check(link))
 
     def check(self, link: BlockingLink) -> float:
-        """Start renewing each lease whose holder, the parent process, has not renewed it in time. Return the number of
+        """Start renewing any leases that the main program has not renewed in time. Return the number of
         seconds until the next check.
 
-        ``link`` is the connection to the lock server.
+        This method runs in a helper process. ``link`` is its connection to the lock server.
         """
         header = self.table.read_header()
         if header is None:
@@ -181,9 +187,9 @@ def main() -> None:
         engine = engine_for(settings["url"], settings["namespace"])
         if engine.identity != settings["identity"]:
             raise RuntimeError(
-                "the helper process that renews leases reached the wrong backend: the client's URL leads to "
-                f"{engine.identity} there, but to {settings['identity']} in the main program; use a URL that "
-                "means the same in both processes"
+                f"the client's URL leads to {settings['identity']} in the main program, but to "
+                f"{engine.identity} in the helper process that renews leases: use a URL that means the same "
+                "in both processes"
             )
         loop = RenewalLoop(table, engine, settings["hang_s"], settings["program"])
         threading.Thread(target=loop.listen, daemon=True).start()

@@ -25,10 +25,14 @@ from .shared_table import ROWS, TABLE_FD, SharedTable, TableHeader, TableLease
 log = get_logger("holdfast.renewer")
 
 CHECKS = 6
-"""How often the renewer process checks the table during the shortest lease, so that it sees a new lease in time."""
+"""How many times per TTL the helper process reads the list of leases to renew. The shortest TTL counts. That way, the
+helper notices a new lease before its renewal is due.
+"""
 
 STARTS, IN_S = 5, 60.0
-"""The renewer process is started at most ``STARTS`` times within ``IN_S`` seconds, in case it fails each time."""
+"""The helper process that renews leases is started at most ``STARTS`` times within ``IN_S`` seconds. This keeps a
+crashing helper from being restarted in a tight loop.
+"""
 
 _NO_SIGNAL = getattr(socket, "MSG_NOSIGNAL", 0) | getattr(socket, "MSG_DONTWAIT", 0)
 
@@ -185,9 +189,10 @@ class RenewerProcess:
 
 
 class _Child:
-    """A running process that renews the leases of this program, and the socket to it.
+    """A running helper process that renews this program's leases, and the socket to it.
 
-    The process is spawned, not forked, because holdfast drops all leases in a forked child.
+    The helper is started as a new interpreter. A fork would not work, because holdfast makes a
+    forked child forget all leases.
     """
 
     def __init__(self, table: SharedTable, settings: dict[str, object]) -> None:

@@ -21,17 +21,23 @@ from typing import NamedTuple
 from ..model import Claim, Turnstile
 
 ROWS = 1 << 15
-"""The most leases of one client that a renewer process looks after. Rows that were never written take no memory."""
+"""The number of rows in the shared-memory table of leases. Each lease takes one row, so a helper process can renew at
+most this many for a client. Rows that were never written take no memory.
+"""
 
 ROW_BYTES = 1024
 LEASE_BYTES = 960
-"""How much of a row the program writes. The rest is for the renewer process."""
+"""Each lease has a row in a shared-memory table. This many bytes of the row are for the main program, which describes
+the lease there. The rest is for the helper process that renews the lease.
+"""
 
 TABLE_FD = 3
-"""The file descriptor of the table in the renewer process."""
+"""The file descriptor through which the helper process inherits the shared-memory table of the leases to renew."""
 
 TRIES = 3
-"""How often a text is read if its checksum is wrong."""
+"""How many times to try reading an entry from shared memory. A read fails its checksum if another process is
+writing the entry at that moment.
+"""
 
 _PREFIX = struct.Struct("<II")
 _RENEWAL = struct.Struct("<Qd")
@@ -43,18 +49,24 @@ class TableHeader(NamedTuple):
     """
 
     beat: float
-    """When the program's own renewer ran last."""
+    """The main program's heartbeat: when its code for renewing leases last ran, according to `clock.now`. The helper
+    process uses this to detect that the program hangs.
+    """
     rows: int
-    """How many rows to read."""
+    """How many rows of the table of leases have been used so far. The helper process need not read beyond them."""
     check_s: float
-    """How often to check the table."""
+    """The interval, in seconds, at which the helper process should check the shared-memory
+    table for leases to renew.
+    """
 
 
 class TableLease(NamedTuple):
-    """One lease, as a program writes it into shared memory for the helper process that renews the program's leases."""
+    """An entry in a shared-memory table of leases. The main program writes the entry, and a helper process
+    reads it to renew the lease.
+    """
 
     number: int
-    """The number of the lease, which is never used again for another one."""
+    """A unique id for the lease. Ids are never reused."""
     deadline: float
     """When the lease expires unless it is renewed."""
     hold_until: float
@@ -134,9 +146,7 @@ class SharedTable:
     # The following methods are called by the helper process that renews the program's leases.
 
     def read_header(self) -> TableHeader | None:
-        """Return the header of this shared-memory table, or None if the process that holds the
-        leases has not written it yet.
-        """
+        """Return the header of this shared-memory table, or None if it has not been written yet."""
         text = self._read(0, LEASE_BYTES)
         return TableHeader(*marshal.loads(text)) if text else None
 
@@ -173,10 +183,11 @@ class SharedTable:
         self._memory[at : at + _PREFIX.size + len(text)] = _PREFIX.pack(zlib.crc32(text), len(text)) + text
 
     def _read(self, at: int, most: int) -> bytes | None:
-        """Return the checksummed bytes stored at offset ``at`` of the shared memory, which are
-        at most ``most`` bytes long.
+        """Read the entry at offset ``at`` of the shared memory, verify its checksum, and return its data. ``most`` is
+        the largest valid size in bytes.
 
-        Return None if the checksum keeps failing because the other process is writing there.
+        Return None if the checksum is still wrong after a few tries. That happens while another
+        process is writing the entry.
         """
         for _ in range(TRIES):
             checksum, size = _PREFIX.unpack_from(self._memory, at)

@@ -24,7 +24,9 @@ from ..thread_queue import ThreadQueue, longest_sleep_s
 T = TypeVar("T")
 
 LONGEST_S = 86400.0
-"""The longest single sleep, since system calls accept no longer ones. A longer wait sleeps again."""
+"""The longest time, in seconds, to sleep in one system call. System calls reject very large timeouts, so a longer wait
+is split into several sleeps.
+"""
 
 
 def drive(protocol: Coroutine[Any, Any, T]) -> T:
@@ -49,8 +51,8 @@ def refuse_subinterpreter() -> None:
         threading.Thread(daemon=True)
     except RuntimeError as error:
         raise Unsupported(
-            "holdfast needs background threads here, which this subinterpreter does not allow: use the main "
-            "interpreter or another process, or holdfast.aio with Redis, etcd or SQLite"
+            "holdfast needs background threads, which this subinterpreter does not allow: use the main "
+            "interpreter or another process; holdfast.aio also works without them on Redis, etcd and SQLite"
         ) from error
 
 
@@ -62,17 +64,17 @@ class SignalReading(Protocol):
     """
 
     def begin(self, reader: object) -> bool:
-        """Make a waiting thread the one that receives this client's lock notifications. Otherwise a
-        background thread receives them.
+        """Let a thread that waits for a lock read this client's notifications directly, in
+        place of the background thread.
 
-        ``reader`` identifies the waiting thread. Return False if another waiting thread already has this job.
+        ``reader`` identifies the waiting thread. Return False if another waiting thread is already reading them.
         """
         ...
 
     def end(self, reader: object) -> None:
-        """Give up the job of receiving this client's lock notifications, so that another thread can take it over.
+        """End a thread's turn at reading this client's lock notifications, so that another thread can read them.
 
-        ``reader`` identifies the thread that gives it up. Do nothing if that thread does not have the job.
+        ``reader`` identifies the thread. Do nothing if it is not the current reader.
         """
         ...
 
@@ -91,8 +93,8 @@ class ThreadMailbox:
     __slots__ = ("_interrupt", "_queues")
 
     def __init__(self) -> None:
-        # The message queue is created lazily, because a thread that gets a lock without waiting never needs one. This
-        # list makes that thread-safe: if two threads each append a queue, both use the first.
+        # The queue is created on first use, because a thread that gets a lock without waiting never needs one. Two
+        # threads may race to create it. Each then appends a queue to this list, and both use the first.
         self._queues: list[ThreadQueue[Signal]] = []
         # The thread that owns this mailbox sometimes blocks to read the server's notifications for all threads. During
         # that time, this attribute is a function that wakes the thread. Otherwise it is None.

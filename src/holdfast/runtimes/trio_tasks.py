@@ -3,7 +3,8 @@
 The asynchronous connections to the backends need asyncio. So this module uses the blocking connections, and sends each
 request from a worker thread. Waiting for a lock needs no thread.
 
-A task can be cancelled while it waits or sleeps. If a request has been sent, it finishes first.
+A task can be cancelled while it waits or sleeps. During a request to the backend, cancellation is delayed
+until the request has finished.
 """
 
 from __future__ import annotations
@@ -28,7 +29,9 @@ from .threads import refuse_subinterpreter
 T = TypeVar("T")
 
 THREADS = 32
-"""The most requests at a time. Their threads do not count towards trio's own limit of threads."""
+"""The maximum number of concurrent requests to the backend. Each request blocks one worker thread. These threads do not
+count towards trio's default thread limit.
+"""
 
 log = get_logger("holdfast.trio")
 
@@ -82,8 +85,8 @@ class BlockCanceller:
         try:
             caught = self._scope.__exit__(type(error) if error else None, error, error.__traceback__ if error else None)
         except BaseException:
-            # Trio raises here if `error` is an exception group with more in it than this scope's cancellation. Nothing
-            # is lost by swallowing that, because the caller still has the whole group in `error`.
+            # If `error` is an exception group, trio removes its own cancellation and raises the remaining exceptions.
+            # They can be ignored here, because the caller still has the whole group in `error`.
             return True
         return error is not None and bool(caught)
 

@@ -24,11 +24,12 @@ class FoundClaim(NamedTuple):
 def find_claims(
     client: Client, kind: str, name: str, *, token: int | None = None, include_waiting: bool = False
 ) -> list[FoundClaim]:
-    """Return the claims (entries in the queue) of the clients that hold the lock with this ``kind`` and ``name``.
+    """Return the queue entries (claims) of the clients that hold the lock with this ``kind`` and ``name``.
 
-    With ``include_waiting``, the claims of waiting clients are returned as well. With ``token``, only the claim with
-    this fencing token is returned, even if it is still waiting. An empty ``name`` gives an empty list. Raises
-    `Misuse` if ``name`` is too long.
+    Pass ``include_waiting=True`` to get the entries of waiting clients as well. Pass ``token=`` to get only the entry
+    with that fencing token. Waiting clients already have tokens, so that entry may be a waiter's.
+
+    An empty ``name`` gives an empty list. Raises `Misuse` if ``name`` is too long.
     """
     if name:
         check_name(name)

@@ -26,18 +26,22 @@ PATIENCE_S = 1.0
 """How long the engine may take to answer before an outage is reported."""
 
 MOST_LOCKS = 100
-"""How many locks are looked at: more than a screen has lines for."""
+"""The maximum number of locks whose status is fetched in each poll. That is enough to fill a terminal screen."""
 
 LEAST_S = 0.1
-"""The shortest time between two looks, however many signals arrive."""
+"""The shortest time, in seconds, between two polls of the backend, however many change notifications arrive."""
 
 BUSY_SHARE = 0.2
-"""The largest share of the time that is spent on looking, so that following many locks does not burden the engine."""
+"""The largest fraction of the time that may be spent polling the backend for its status. Slow polls are spaced further
+apart, so that watching many locks does not overload the backend.
+"""
 
 
 GatherOverview = Callable[[LeaseLengths, float], Awaitable[Overview]]
-"""A function that returns the overview of an engine. Its arguments: the known lengths of leases, and a timeout in
-seconds for each request."""
+"""A function that fetches a status report on a backend's locks, elections and groups.
+
+Its first argument keeps estimates of lease TTLs between calls. The second is the timeout for each request, in seconds.
+"""
 
 
 class StatusEvent(NamedTuple):
@@ -144,7 +148,7 @@ class StatusFollower:
         if self.out_since is not None:
             return []
         self.out_since = now
-        return [StatusEvent(now, "", "out", f"the engine cannot be reached, still trying: {trouble}")]
+        return [StatusEvent(now, "", "out", f"the backend cannot be reached, still trying: {trouble}")]
 
     def _back(self) -> list[StatusEvent]:
         if self.out_since is None:

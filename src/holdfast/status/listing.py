@@ -12,7 +12,9 @@ from ..core.session import Session
 from ..model import NEVER_S, Listed, Turnstile, is_named
 
 FLEET = ("election", "group", "partitions", "partition")
-"""The kinds of turnstiles that are no locks. A listing returns all of these, whatever the limit for locks."""
+"""The kinds of objects that a status listing always shows in full. All other kinds count as ordinary locks, and the
+caller can limit how many of those are listed.
+"""
 
 
 class LockTotals(NamedTuple):
@@ -33,11 +35,13 @@ class FoundTurnstiles:
     """
 
     fleet: Sequence[Turnstile]
-    """The elections, groups and partitions, sorted by address."""
+    """The elections, groups and partitions that were found, sorted by ``kind:name``."""
     locks: Sequence[Listed]
     """The locks, those with the most waiters first. Their number may be limited."""
     unlisted: LockTotals
-    """The numbers for the locks that the limit left out."""
+    """How many more locks were found but not listed, because of the limit ``most`` of `find`. Their holders
+    and waiters are counted too.
+    """
 
 
 async def find(
@@ -46,8 +50,10 @@ async def find(
     """List the locks, elections, groups and partitions that are in use.
 
     ``prefix`` filters them by name, with or without the kind: both "night" and "election:night" match
-    ``election:nightly``. If a set of partitions matches, the lock of each of its partitions is listed too. ``most``
-    limits the number of other locks.
+    ``election:nightly``. If work is split into partitions and its name matches, all its partitions are listed.
+
+    ``most`` is the maximum number of locks to return. Elections, groups and partitions are never left out,
+    and do not count towards it.
 
     Raises `Unavailable` if a request takes longer than ``patience_s`` seconds, by default the client's own limit.
     """
@@ -90,10 +96,11 @@ def _added(totals: LockTotals, locks: Iterable[Listed], sign: int) -> LockTotals
 
 
 def _missed_partition_locks(fleet: Sequence[Turnstile], prefix: str) -> Iterator[Turnstile]:
-    """Yield the locks of single partitions that a search for ``prefix`` has missed. ``fleet`` is what the search found.
+    """Yield the per-partition locks that a search for ``prefix`` has missed. ``fleet`` lists the elections, groups and
+    sets of partitions that the search did find.
 
-    For example, the prefix "partitions:jobs" finds that set of partitions. It misses their locks, because these are
-    named ``partition:jobs/0``, ``partition:jobs/1`` and so on.
+    A set of partitions is named in the plural, such as ``partitions:jobs``. Each partition has a lock that is named in
+    the singular, such as ``partition:jobs/0``. So a prefix can match the set and miss its locks.
     """
     for one in fleet:
         if one.kind == "partitions" and not is_named(partition_turnstile(one.name, 0).address, prefix):

@@ -27,7 +27,7 @@ class LeaseLengths:
     """Estimates the TTLs of other clients' leases. Servers report only how much time a lease has left.
 
     The estimate is the longest remaining time ever seen for the lease. That can be too low until a renewal has been
-    observed. So until then, the remaining times of the other leases in the same group or election count as well.
+    observed. Until then, if another lease in the same group or election has more time left, that time is used instead.
     """
 
     def __init__(self, shows_renewals: bool = True) -> None:

@@ -28,7 +28,9 @@ from .partitions import PartitionsStatus
 T = TypeVar("T")
 
 RECORDED = ("election", "partitions")
-"""Kinds of turnstiles that have a record in the cell with the same address."""
+"""The kinds of objects for which the backend stores extra data: an election's leader, or the intended owners of
+partitions. That data is stored under the object's full name, such as ``election:nightly``.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,13 +92,17 @@ class Overview:
     """Recorded changes, the latest first."""
 
     announcing: tuple[Turnstile, ...] = ()
-    """Turnstiles whose changes the engine signals."""
+    """The objects in this report, such as groups, for which the backend can notify clients
+    whenever a member joins or leaves.
+    """
 
     unseen: LockTotals = NONE
-    """Totals of the locks that were not looked at."""
+    """How many locks were left out of this report to limit its size, and how many holders and waiters they have."""
 
     read_at: float = 0.0
-    """The time of the look on the runtime's clock, to compare two looks."""
+    """When this report was fetched, in seconds on the client's monotonic clock. It is used to measure
+    the time between two reports.
+    """
 
     @property
     def is_empty(self) -> bool:
@@ -118,8 +124,8 @@ async def gather(
 
     ``most`` limits the number of locks. Those with the most waiters are kept.
 
-    ``lengths`` is an object that estimates the TTLs of leases. Pass the same one to repeated
-    calls to improve its estimates.
+    ``lengths`` remembers how long the leases seem to last, which is needed to spot overdue renewals. Pass the same
+    object to repeated calls to improve its estimates.
 
     Raises `Unavailable` if a request takes longer than ``patience_s`` seconds, by default the client's own limit.
     """
@@ -133,10 +139,12 @@ async def look_at(
     lengths: LeaseLengths | None = None,
     patience_s: float | None = None,
 ) -> Overview:
-    """Fetch and return the status of the locks, elections, groups and partitions in ``found``, the result
-    of a search for ``prefix``.
+    """Fetch a status report on everything in ``found``, such as locks and leader elections. ``found`` is the result of
+    a search for names that start with ``prefix``.
 
-    ``lengths`` is an object that estimates the TTLs of leases; reuse it between calls for better estimates.
+    ``lengths`` remembers how long the leases seem to last, which is needed to spot overdue renewals. Reuse it between
+    calls for better estimates.
+
     ``patience_s`` is the timeout for each request.
     """
     turnstiles = sorted([*found.fleet, *(one.turnstile for one in found.locks)], key=lambda one: one.address)
@@ -161,21 +169,22 @@ def _set_of(partition: str) -> str:
 async def look_at_turnstiles(
     session: Session, turnstiles: Sequence[Turnstile], patience_s: float | None = None
 ) -> list[Snapshot]:
-    """Return a snapshot of the holders and waiters of each lock, election or group in ``turnstiles``. Those
-    with neither are left out.
+    """Fetch who holds each of the locks ``turnstiles``, and who waits for it. Elections and groups count as locks here.
 
-    ``patience_s`` is the timeout for each request.
+    Return one snapshot for each lock that is in use. ``patience_s`` is the timeout for each request.
     """
     replies = await _call_in_batches(session, [session.engine.look(turnstile) for turnstile in turnstiles], patience_s)
     return [snapshot for snapshot in replies if snapshot.claims]
 
 
 async def read_records(session: Session, addresses: Sequence[str], patience_s: float | None = None) -> dict[str, bytes]:
-    """Read the values that the backend stores for ``addresses``, and return them by address. Addresses
-    without a value are left out.
+    """Read the values that the backend stores under the names ``addresses``, and return a dict from name to value.
+    Names without a value are left out.
 
     For example, the value for ``election:nightly`` describes that election's leader. The value for ``partitions:jobs``
-    says which process should own each partition of "jobs". ``patience_s`` is the timeout for each request.
+    says which process should own each partition of "jobs".
+
+    ``patience_s`` is the timeout for each request.
     """
     if not session.engine.capabilities.cells:
         return {}
@@ -198,9 +207,9 @@ def summarize(
 ) -> Overview:
     """Build a status report from the raw data that was read from a backend at the time ``at``.
 
-    ``snapshots`` lists the holders and waiters of each lock, election and group. ``cells`` holds the backend's stored
-    values by name, such as the details of the leader under ``election:nightly``. ``lengths`` is an object that
-    estimates the TTLs of leases.
+    - ``snapshots``: the holders and waiters of each lock, election and group.
+    - ``cells``: stored values by name. For example, ``election:nightly`` has details about that election's leader.
+    - ``lengths``: estimates of how long the leases last, which are needed to spot overdue renewals.
     """
     records = {
         address.partition(":")[2]: LeadershipRecord.load(value)

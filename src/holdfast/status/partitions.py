@@ -21,7 +21,7 @@ from .members import MemberStatus
 
 @dataclass(frozen=True, slots=True)
 class PartitionStatus:
-    """The status of one partition: a piece of work that one process in a group owns at a time.
+    """The status of one partition. A partition is a piece of shared work that belongs to only one process at a time.
 
     ``owner`` names the process that owns it, and ``wanted`` the one that should. Either is empty if there is no such
     process. ``handing_over`` is true while the partition moves to another owner.
@@ -45,8 +45,10 @@ class MemberPartitions:
     ``owned`` is how many partitions the process owns, and ``wanted`` how many it should own. ``load`` adds up how busy
     its partitions were reported to be, and is None without any report.
 
-    A process stays listed until others have taken over its partitions. ``leaving`` is true while it is on its way out
-    of the group. ``member`` is None both then and after it has left.
+    ``leaving`` is true while the process is on its way out of the group. It stays listed until others have
+    taken over its partitions.
+
+    ``member`` has the process's lease and health. It is None if the process is leaving or has left.
     """
 
     name: str
@@ -75,7 +77,7 @@ class PartitionsStatus:
 
     @property
     def handed_over(self) -> tuple[PartitionStatus, ...]:
-        """The partitions of this set that are currently being handed over from one owning process to another."""
+        """The partitions that are moving from one owning process to another right now."""
         return tuple(place for place in self.places if place.handing_over)
 
     @property
@@ -86,15 +88,18 @@ class PartitionsStatus:
 def summarize(
     name: str, members: Sequence[MemberStatus], count: int, held: Mapping[int, Snapshot], assignment: Assignment
 ) -> PartitionsStatus:
-    """Build the status report for a set of partitions: which process owns each one, and which process should.
+    """Build the status report for the work ``name``, which is split into ``count`` partitions.
 
-    ``held`` maps each partition that has an owner or a waiting process to a snapshot of its lock's queue.
+    ``members`` are the processes that share the work. ``assignment`` says which process should own each partition.
+
+    ``held`` shows the actual owners. It maps a partition's number to a snapshot of its lock, if anyone
+    holds or waits for that lock.
     """
     if count not in (0, len(assignment.places)):
-        assignment = Assignment.new(count)  # the stored owners are for a different number of partitions
+        assignment = Assignment.new(count)  # the number of partitions has changed, so start afresh
     count = count or len(assignment.places)
     here: dict[str, MemberStatus] = {}
-    # For each process that is leaving the group, this maps its member name to the name to show in reports.
+    # The processes that are leaving the group. Maps the internal name of each to a readable label for the report.
     leaving: dict[str, str] = {}
     for member in members:
         worker = _member_name(member.claim)

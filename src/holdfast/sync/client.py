@@ -36,12 +36,14 @@ if TYPE_CHECKING:
 
 
 class Client(ClientBase):
-    """A blocking client of one engine (the system that stores the locks, such as Redis).
-    `holdfast.connect` returns one.
+    """A blocking client for one lock backend, such as Redis. `holdfast.connect` returns one.
 
-    Its methods create locks, semaphores, cells (values that only a lock's holder may write), groups, elections and
-    partitions. Creating these sends no request. The client connects on first use, so you can create it at import
-    time, or before a fork. A forked child holds none of its parent's leases, and opens its own connections.
+    Its methods create locks, semaphores, cells (values that only a lock's holder may write), groups, elections
+    and partitions. Creating these sends no request. The client connects on first use, so you can create it at
+    import time, or before a fork.
+
+    Each process, event loop and trio run opens its own connections and has its own leases. For example, a forked child
+    holds none of its parent's leases.
 
     Close the client with `close`, or use it as ``with holdfast.connect(url) as hf:``.
     """
@@ -88,9 +90,10 @@ class Client(ClientBase):
     def semaphore(self, name: str, permits: int, weight: int = 1, **options: Unpack[LockOptions]) -> Lock:
         """Return a semaphore that has ``permits`` permits in total. Each acquisition takes ``weight`` of them.
 
-        Clients may pass different values for ``permits``, for example during a rolling deployment. Each client
-        then waits until the permits in use plus its own ``weight`` do not exceed the value that it passed.
-        `LockOptions` lists the options.
+        Clients may disagree about ``permits``, for example during a rolling deployment. Each client then obeys its own
+        limit: it waits until its ``weight`` fits within that limit, counting the permits that all clients hold.
+
+        `LockOptions` lists the other keyword arguments.
         """
         return Lock(self, lock_options.semaphore(self.capabilities, name, permits, weight, {**options}))
 
@@ -101,7 +104,9 @@ class Client(ClientBase):
         return RateLimit(self, rate_limit.rules(self.capabilities, name, calls, per_s))
 
     def cell(self, name: str) -> Cell:
-        """Return a cell, a stored value that only a lease's current holder can write."""
+        """Return the cell called ``name``. A cell is a value on the server that only the current
+        holder of a lock can write.
+        """
         return Cell(self, cells.check_cell(self.capabilities, name))
 
     def group(self, name: str) -> Group:
@@ -122,12 +127,13 @@ class Client(ClientBase):
         return Election(self, elections.rules(self.capabilities, name, ttl_s, on_unsure))
 
     def partitions(self, name: str, count: int, ttl_s: float | None = None) -> Partitions:
-        """Return a set of ``count`` partitions: numbered shares of some work, which are divided among the live
-        processes that join the set ``name``.
+        """Return the workload ``name``, split into ``count`` partitions. The partitions are divided among the live
+        processes that join the workload.
 
-        The partitions are numbered from 0, and all processes must pass the same ``count``. If a process dies,
-        its partitions go to others after at most ``ttl_s`` seconds. The default is 15, or the session timeout
-        if the server has sessions.
+        The partitions are numbered from 0. All processes must pass the same ``count``.
+
+        If a process dies, its partitions go to others within ``ttl_s`` seconds. The default is 15 seconds. On a backend
+        that ties leases to client sessions, such as ZooKeeper, the default is the session timeout.
         """
         ttl_s = lock_options.ttl_of(self.capabilities, ttl_s)
         return Partitions(self, membership.member_turnstile(self.capabilities, name, count, ttl_s), ttl_s)

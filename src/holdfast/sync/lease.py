@@ -60,10 +60,10 @@ class Lease(LeaseBase):
 
 
 class StickyLease(StickyBase, Lease):
-    """A lease on a lock that was created with ``sticky=True``.
+    """A lease on a lock with ``sticky=True``, an option that makes the process cache the lock between uses.
 
-    When a thread releases the lease, its process goes on holding the lock on the server until another client wants it.
-    Meanwhile, the process can acquire the lock again without contacting the server.
+    Releasing the lease only puts the lock back into that cache. The process can then acquire it again without
+    contacting the server. The lock is released on the server when another client wants it.
     """
 
     __slots__ = ()

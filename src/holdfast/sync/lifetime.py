@@ -48,7 +48,7 @@ class ClientBase(pickling.OneInProcess):
         self._owner = check_name(owner, "client's owner") if owner else None
         self._helper = helper
         self._again = again  # This function recreates the client when it is unpickled in another process.
-        self._lock = threading.RLock()  # reentrant, because a signal handler may use the client while it opens
+        self._lock = threading.RLock()  # reentrant: a signal handler may call in while the client is connecting
         self._live: Session | None = None
         self._inherited: list[LeaseHolder] = []
         self._closed = False
@@ -68,7 +68,7 @@ class ClientBase(pickling.OneInProcess):
     def _open(self) -> Session:
         with self._lock:
             if self._closed:
-                raise Misuse(_is_exiting or "this client was closed: make a new one by connect()")
+                raise Misuse(_exit_message or "this client was closed: call connect() to get a new one")
             if self._live is None:
                 session = self._new_session()
                 session.renewer.helper = self._helper and self._helper()
@@ -161,17 +161,17 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)
 
 
-_is_exiting = ""
-"""Why clients are closed once `close_all` was called; else empty."""
+_exit_message = ""
+"""The error message for using a client after `close_all` has run at process exit. It is empty until then."""
 
 
 @atexit.register
 def close_all() -> None:
     """Close all blocking clients at the end of this process, which releases their leases."""
-    global _is_exiting  # noqa: PLW0603
-    _is_exiting = (
-        "this process is ending, and has closed its clients: functions that use them have to be registered with atexit "
-        "after holdfast was imported"
+    global _exit_message  # noqa: PLW0603
+    _exit_message = (
+        "this process is ending, and has closed its clients; if an atexit function needs one, register it "
+        "after importing holdfast, so that it runs before they are closed"
     )
     for client in list(_clients):
         with contextlib.suppress(Exception):

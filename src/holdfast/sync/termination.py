@@ -25,7 +25,9 @@ from ..core.renewal.releases import AT_ONCE
 from ..core.session import Session
 
 PATIENCE_S = 2.0
-"""How long the end of the process may be delayed if an engine does not answer. Its leases then expire."""
+"""The timeout in seconds for releasing this process's locks on SIGTERM. If the lock server does not answer in time, the
+process exits anyway, and the locks expire by themselves.
+"""
 
 _sessions: weakref.WeakSet[Session] = weakref.WeakSet()
 
@@ -49,8 +51,8 @@ class ReleasingDefault(int):
             signal.raise_signal(signum)
 
     def __del__(self) -> None:
-        # This object is garbage-collected when the program replaces it with a SIGTERM handler of its own. Watch that
-        # new handler, so that holdfast's can be reinstalled once the new one is removed.
+        # This object is holdfast's SIGTERM handler. It is garbage-collected when the program installs a handler of its
+        # own. Arrange for holdfast's handler to come back if the program later removes its own.
         _follow(_signal.getsignal(signal.SIGTERM))
 
 
@@ -72,8 +74,8 @@ def watch(engine: Capabilities, session: Session | None = None) -> None:
 def _install(_: object = None) -> None:
     """Install a SIGTERM handler that releases this process's leases before it exits.
 
-    If the program has its own SIGTERM handler, leave that in place. A weak reference to that handler then calls this
-    function again when the handler is garbage-collected.
+    If the program has its own SIGTERM handler, leave that in place. This function is then called again after the
+    program has removed that handler. The unused parameter lets it serve as a `weakref` callback for that purpose.
     """
     if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
         _follow(_signal.getsignal(signal.SIGTERM))
@@ -89,12 +91,13 @@ _followed: weakref.ref[Any] | None = None
 
 
 def _follow(handler: Any) -> None:
-    """Install holdfast's SIGTERM handler later, when the program stops using its own ``handler``.
+    """Arrange for holdfast's SIGTERM handler to be installed once the program removes its own ``handler``.
 
-    Python does not announce that a handler was removed, so this waits for ``handler`` to be garbage-collected.
+    Python has no hook for that event. But a removed handler is usually garbage-collected, and a weak
+    reference can detect that.
 
     For example, uvicorn catches SIGTERM, shuts down, removes its handler, and sends itself SIGTERM again. Holdfast's
-    handler must be in place by then, or the second signal would kill the process without releasing its leases.
+    handler must be in place by then, or the process would die without releasing its locks.
     """
     global _followed  # noqa: PLW0603
     if callable(handler) and not isinstance(handler, ReleasingDefault):
@@ -148,8 +151,8 @@ def release_all() -> None:
 def _release(session: Session, ended: _thread.LockType) -> None:
     with contextlib.suppress(Exception):
         session.renewer.closing = True  # This stops the session from renewing its leases and from acquiring new ones.
-        # Withdraw the lock requests newest first. Otherwise releasing a lock could grant it to a later
-        # request of this same process.
+        # This process may hold a lock and also have a newer request waiting for it. Withdraw the newest requests first,
+        # so that releasing the lock does not grant it to this process again.
         claim_states = list(session.claim_states.values())[::-1]
         for claim_state in claim_states:
             claim_state.ended, claim_state.why = claim_state.ended or "released", "this process is ending"

@@ -83,8 +83,8 @@ def check_function(function: Callable[P, R]) -> Callable[P, R]:
         if inspect.iscoroutine(result):
             result.close()
             raise Misuse(
-                f"{title} returned a coroutine, which would run after the lock is released: use a lock of "
-                "holdfast.aio, which is held while the coroutine runs"
+                f"{title} returned a coroutine, which would run after the lock is released: use an asyncio "
+                "lock from holdfast.aio, which is held while the coroutine runs"
             )
         return result
 

@@ -49,8 +49,10 @@ else:
 
     def pytest_configure(config: pytest.Config) -> None:
         """Register the marks of the tests in `holdfast.testing.contract`."""
-        config.addinivalue_line("markers", "queue: (holdfast) not for engines with exclusive, unfair locks only")
-        config.addinivalue_line("markers", "own_ttl: (holdfast) not for engines whose leases belong to a session")
+        config.addinivalue_line("markers", "queue: (holdfast) the test needs a backend with fair or shared locks")
+        config.addinivalue_line(
+            "markers", "own_ttl: (holdfast) the test needs a backend on which each lease has its own TTL"
+        )
 
     @pytest.fixture
     def hf() -> Iterator[FakeClient]:

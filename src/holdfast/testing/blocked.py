@@ -11,18 +11,20 @@ from types import FrameType
 from ..clock import monotonic
 
 LOOKS = 20
-"""After how many looks in a row that find a thread asleep at the same instruction it counts as blocked."""
+"""How many consecutive checks must find a thread asleep at the same instruction before it counts as blocked."""
 
 RUNS_S = 1.0
-"""For how many real seconds the clock waits for a thread that keeps running."""
+"""How many real seconds a test's simulated clock waits for a busy thread to pause. After that,
+simulated time moves on anyway.
+"""
 
 
 @dataclass(slots=True)
 class _Place:
-    """The bytecode instruction at which a thread was last seen, kept in order to detect that the thread is blocked.
+    """A record of where a thread was last seen executing, used to detect that it is blocked.
 
-    `BlockedThreads` samples each thread repeatedly. ``looks`` counts the samples that found the thread
-    asleep at this instruction.
+    ``instruction`` is the thread's position in the bytecode. ``looks`` counts the checks that found the thread sleeping
+    without having moved from there.
     """
 
     instruction: object
@@ -40,11 +42,11 @@ class BlockedThreads:
         self._places: weakref.WeakKeyDictionary[threading.Thread, _Place] = weakref.WeakKeyDictionary()
 
     def has(self, thread: threading.Thread, frame: FrameType | None) -> bool:
-        """Take one sample of ``thread``, and return whether it now counts as blocked. ``frame``
+        """Check ``thread`` once more, and return whether it is among the blocked threads. ``frame``
         is its current stack frame.
 
-        A thread counts as blocked once `LOOKS` calls have found it asleep at the same instruction. A thread that has
-        kept running for `RUNS_S` real seconds counts as blocked too.
+        A thread counts as blocked once `LOOKS` calls have found it asleep at the same instruction. A thread that never
+        pauses must not stall the test. So it is treated as blocked after `RUNS_S` seconds of wall-clock time.
         """
         instruction = frame and (frame.f_code, frame.f_lasti)
         place = self._places.get(thread)
@@ -59,7 +61,7 @@ class BlockedThreads:
         return place.looks >= LOOKS or monotonic() - place.runs_since > RUNS_S
 
     def forget(self, thread: threading.Thread) -> None:
-        """Discard the samples taken of ``thread``, so that the detection of whether it is blocked starts afresh.
+        """Forget where ``thread`` was last seen executing, so that it no longer counts as blocked.
 
         The test's simulated clock calls this for a thread that is waiting for that clock. Only other kinds of waiting,
         such as for an event, should count as blocked.

@@ -107,7 +107,7 @@ _LOSABLE: dict[type[Any], type[Any]] = {}
 
 
 def make_losable(handle: Any) -> None:
-    """Add a method ``lose()`` to a lease, with which a test takes the lock away."""
+    """Give the lease object ``handle`` a method ``lose()``. A test calls that method to simulate losing the lock."""
     kind: type[Any] = handle.__class__
     if kind not in _LOSABLE:
         _LOSABLE[kind] = type(f"Fake{kind.__name__}", (kind,), {"__slots__": (), "lose": take_away})

@@ -26,10 +26,14 @@ LEAST_SLEEP_S = 0.001
 """Every sleep lasts at least this long, or a loop of sleeps of 0 seconds would never let time pass."""
 
 REAL_S = 1.0
-"""For how many real seconds a task waits for other tasks before it moves the clock itself, so that no test hangs."""
+"""How many real seconds a waiting task gives other tasks to wake it. After that, it advances the test's simulated clock
+itself, so that the test cannot hang.
+"""
 
 QUIET_ITERATIONS = 20
-"""After how many iterations of the event loop without a step of holdfast all tasks are taken to be waiting."""
+"""How many event loop iterations must pass without any task using the test client before all tasks count as idle. Only
+then does the simulated clock move on.
+"""
 
 MAX_ITERATIONS = 20_000
 
@@ -53,8 +57,9 @@ class FakeTaskMailbox(TaskMailbox):
 class AsyncClock:
     """The simulated clock of an asyncio test. Leases, renewals and timeouts follow it, and `advance` moves it.
 
-    The clock also moves by itself when holdfast sleeps between two attempts, and when a wait with a timeout has lasted
-    for one real second.
+    The clock also moves by itself in two cases. One is when holdfast sleeps before a retry. The other is when a
+    task has waited with a timeout for one real second. The clock then jumps from one pending deadline to the
+    next, until that wait ends.
     """
 
     def __init__(self) -> None:
@@ -94,8 +99,8 @@ class AsyncClock:
     def use(self) -> None:
         """Record that an asyncio task has just used the test client.
 
-        The simulated clock moves only once the tasks have gone quiet. This call shows that a task is still
-        active, so the clock holds off.
+        The simulated clock advances only when no task has used the client for several iterations of the event loop.
+        This call restarts that count.
         """
         self._steps += 1
 

@@ -32,10 +32,14 @@ LEAST_SLEEP_S = 0.001
 """Every sleep lasts at least this long, or a loop of sleeps of 0 seconds would never let time pass."""
 
 REAL_S = 1.0
-"""For how many real seconds a thread waits for others before it moves the clock itself, so that no test hangs."""
+"""How many real seconds a waiting thread gives other threads to wake it. After that, it advances the test's simulated
+clock itself, so that the test cannot hang.
+"""
 
 STUCK_S = 10.0
-"""For how many real seconds the clock waits until all threads have come to rest."""
+"""How many real seconds a test's simulated clock waits for all threads to block or finish before it advances. If they
+take longer, it raises `TimeoutError`.
+"""
 
 
 class FakeThreadMailbox:
@@ -85,11 +89,11 @@ class Clock:
     def advance(self, seconds: float, *, waiters: int = 0) -> None:
         """Move the simulated clock forward by ``seconds``.
 
-        All renewals, expiries and timeouts in that period happen in order, before this method returns. Each test thread
-        that wakes up gets to run until it ends, waits again, or has run for one real second.
+        All renewals, expiries and timeouts in that period happen in order, before this method returns. Each of the
+        test's threads that wakes up gets to run until it ends, waits again, or has run for one real second.
 
-        Pass ``waiters=n`` to hold the clock until n test threads are waiting, either for a lock or
-        for simulated time to pass.
+        ``waiters`` is for tests that have just started other threads. The clock does not move until that many threads
+        are waiting, either for a lock or for simulated time to pass.
         """
         if not seconds >= 0:
             raise Misuse(f"the simulated clock cannot go back: seconds must be 0 or more, not {seconds!r}")
@@ -136,11 +140,11 @@ class Clock:
 
     @contextlib.contextmanager
     def joining(self) -> Generator[FakeThreadMailbox]:
-        """Tell the simulated clock that the calling thread is idle during the ``with`` block. Use this while waiting
-        for (joining) a helper thread.
+        """Let the simulated clock advance while the calling thread waits for (joins) another
+        thread in the ``with`` block.
 
-        Yields a mailbox (notification queue), through which the helper thread tells the clock when it
-        begins and when it has finished.
+        Pass the yielded object to that other thread. It must call ``begin_wait()`` on the object when it starts, and
+        ``post()`` when it ends. The calling thread counts as idle between those two calls.
         """
         mailbox = FakeThreadMailbox(self.changed)
         mailbox.post(Signal(model.NUDGE))

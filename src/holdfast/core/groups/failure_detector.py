@@ -21,28 +21,42 @@ from statistics import NormalDist
 from ...errors import Misuse, shown
 
 THRESHOLD = 8.0
-"""The phi from which a member is suspect by default, as in Akka and Cassandra."""
+"""The default suspicion level (phi) at which a silent process is suspected of having failed. Akka and
+Cassandra use the same value.
+"""
 
 WINDOW = 100
-"""How many of the last intervals between heartbeats count. With leases of 15 s, that is eight minutes."""
+"""How many recent intervals between heartbeats the failure detector remembers. With a heartbeat every 5 s, they
+cover about eight minutes.
+"""
 
 MIN_DEVIATION_SHARE = 0.1
-"""The standard deviation of the intervals is taken to be at least this share of their mean. Renewals are so regular
-that a member would otherwise be suspect as soon as one renewal had to be repeated. With this share and the default
-threshold, a heartbeat may be late by half an interval."""
+"""A lower limit for the standard deviation of heartbeat intervals, as a fraction of their mean.
+
+Heartbeats are very regular. Without this limit, one retried heartbeat would make a process look dead. With this limit
+and the default settings, a heartbeat may be half an interval late.
+"""
 
 MIN_DEVIATION_S = 0.02
-"""The standard deviation is also taken to be at least this long, since the scheduler of the system causes delays."""
+"""A lower limit for the standard deviation of heartbeat intervals, in seconds. It allows for delays caused by the
+operating system's scheduler.
+"""
 
 EXPECTED_SHARE = 1 / 3
-"""The part of a lease after which its first renewal is expected, because clients renew their leases then."""
+"""The failure detector's first guess at the time between heartbeats, as a fraction of the lease's TTL. Each lease
+renewal is a heartbeat, and clients renew three times per TTL.
+"""
 
 MAX_GAP_SHARE = 0.75
-"""If the members were not listed for longer than this share of an interval, a heartbeat may have been missed. Nothing
-is learned from such a listing."""
+"""The longest usable gap between two polls of a process's lease, as a fraction of its mean heartbeat interval.
+
+A longer gap may hide a heartbeat, so the failure detector leaves that measurement out of its statistics.
+"""
 
 MAX_PHI = 300.0
-"""The highest phi; beyond it, the probability is too small for a floating-point number."""
+"""The upper limit of the failure detector's suspicion level, phi. This level stands for a probability of 1e-300 that a
+healthy process is silent for so long. A float cannot hold much smaller numbers.
+"""
 
 _NORMAL = NormalDist()
 
@@ -113,7 +127,9 @@ class HeartbeatHistory:
     def __init__(self, remaining_s: float, now: float, threshold: float = THRESHOLD) -> None:
         self._threshold = threshold
         self.length_s = remaining_s
-        """The length of the lease. Engines do not report it, so this is the longest remaining time that was seen."""
+        """An estimate of the lease's TTL, in seconds. Servers report only the time that a lease has left, so this is
+        the highest value reported so far.
+        """
         self.detector = FailureDetector(remaining_s * EXPECTED_SHARE)
         self.remaining_s, self.looked_at = remaining_s, now
         self.renewed_until = now + remaining_s
@@ -127,8 +143,8 @@ class HeartbeatHistory:
         longer, self.length_s = remaining_s > 1.1 * self.length_s, max(self.length_s, remaining_s)
         self.remaining_s, self.looked_at = remaining_s, now
         if longer:
-            # The lease has more time left than ever seen before, so its length was underestimated. Restart the failure
-            # detector with the new length.
+            # We estimate the lease's TTL from the time that it has left, and this reading shows that our estimate was
+            # too low. Restart the failure detector with the new value.
             self.detector, self.renewed_until = FailureDetector(remaining_s * EXPECTED_SHARE), end
         elif gap_s > MAX_GAP_SHARE * self.detector.mean_s:
             self.renewed_until = end
@@ -139,8 +155,8 @@ class HeartbeatHistory:
             longest_s = self.detector.silence_s(self._threshold)
             self.detector.learn(min(max(interval_s, 0.0), longest_s))
         else:
-            # `end` and `renewed_until` are two estimates of when the monitored lease expires. Network delay can only
-            # push an estimate later, so the earlier one is more accurate.
+            # We saw no renewal, so the new estimate of the lease's expiry time (`end`) should equal the previous one.
+            # Keep the earlier of the two, because network delay only ever makes an estimate later.
             self.renewed_until = min(self.renewed_until, end)
 
     @property

@@ -64,7 +64,7 @@ async def join(session: Session, claim_state: ClaimState) -> None:
 
 
 async def members(session: Session, turnstile: Turnstile, timeout_s: float | None) -> list[Member]:
-    """Return the members of a group, in the order in which they joined."""
+    """Return the members of the group ``turnstile``, in the order in which they joined."""
     return (await _look(session, turnstile, deadline(session.runtime, timeout_s)))[0]
 
 
@@ -93,8 +93,8 @@ class HealthCheck:
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         self._session = session
         self._turnstile = turnstile
-        # Lease renewals serve as heartbeats. But some backends tie leases to the client's session, and show no renewals
-        # of single leases. Only those backends set `capabilities.ttl_s`.
+        # Lease renewals serve as heartbeats. A backend with a fixed `ttl_s` renews the client's whole session instead
+        # of single leases, so it has no renewals to show.
         shows_renewals = session.engine.capabilities.ttl_s is None
         self._roster = Roster(check_threshold(threshold), shows_renewals)
         self._watch = Watch(session, turnstile, self._list)
@@ -126,10 +126,9 @@ class MemberEvents(HealthCheck):
         self._events.extend(events)
 
     async def next_change(self, until: float) -> tuple[MemberEvent] | None:
-        """Wait until a process joins the group, leaves it or fails, and return ``(event,)``.
+        """Wait until a process joins the group, leaves it or fails, and return that event as ``(event,)``.
 
-        Return None if nothing happens by the deadline ``until``. The event is wrapped in a tuple to
-        match `Watch.next_change`.
+        Return None if nothing happens by the deadline ``until``.
         """
         while not self._events:
             if await self._watch.next_change(until) is None:
@@ -145,9 +144,9 @@ class BackgroundHealthCheck(HealthCheck):
     """A background monitor that polls a group of processes, and detects members whose heartbeats have stopped."""
 
     async def begin(self) -> None:
-        """List the members of the group now, and go on listing them in the background.
+        """Fetch the member list of the monitored group once, then keep polling it in the background.
 
-        Raises `Unavailable` if the first listing fails.
+        Raises `Unavailable` if the first fetch fails.
         """
         try:
             await self._watch.next_change(self._session.runtime.now())
@@ -157,7 +156,7 @@ class BackgroundHealthCheck(HealthCheck):
             raise
 
     def end(self) -> None:
-        """Stop listing the members of the group in the background."""
+        """Stop the background polling of the group's member list."""
         self._watch.end()
 
     async def _keep(self) -> None:
@@ -199,7 +198,7 @@ class HealthBase(StaysInProcess):
             check.end()
 
     def alive(self) -> tuple[Member, ...]:
-        """Return the members of the group whose heartbeats come on time."""
+        """Return the group members that seem alive, because their next heartbeat is not overdue."""
         return self._view.alive
 
     def suspects(self) -> tuple[Member, ...]:

@@ -17,14 +17,23 @@ from .failure_detector import MAX_PHI, HeartbeatHistory
 MemberHealth = Literal["ALIVE", "SUSPECT", "GONE"]
 
 LOOKS_PER_HEARTBEAT = 2
-"""How often the members are listed in the shortest interval between heartbeats, so that no heartbeat is missed."""
+"""How many times per heartbeat interval to poll a group's member list, so that no heartbeat is missed. The member with
+the fastest heartbeat sets the interval.
+"""
 
 MAX_LOOKS_PER_HEARTBEAT = 16
-"""The limit of listings in the shortest interval between heartbeats, however many members become suspect."""
+"""The maximum number of times per heartbeat interval to poll a group's member list.
+
+An extra poll is made whenever a member's heartbeat is about to become overdue. This limit keeps the polling rate down
+when many members are late.
+"""
 
 EXPIRED_SHARE = 0.1
-"""A member that disappears with less than this share of its lease left has probably let the lease expire. The remaining
-time is not known more exactly."""
+"""The margin for deciding whether a vanished group member left or died, as a fraction of its lease's TTL.
+
+A member that vanishes with less time than this left on its lease probably let the lease expire. The margin is needed
+because the expiry time is only an estimate.
+"""
 
 
 class Member(NamedTuple):
@@ -64,7 +73,9 @@ class GroupView:
     health: Mapping[str, tuple[MemberHealth, float]] = field(
         default_factory=dict[str, tuple[MemberHealth, float]], compare=False
     )
-    """The health and the phi of each member, by its id."""
+    """Maps each group member's id to its health and its suspicion level (phi). That level rises the longer the
+    member sends no heartbeat.
+    """
 
     def state_of(self, member: Member | str) -> MemberHealth:
         """Return whether a member of the group is ALIVE, SUSPECT (without a recent heartbeat) or GONE."""
@@ -108,7 +119,9 @@ class Roster:
         # for as long as the server lists it.
         self.view = GroupView()
         self.check_in_s = NEVER_S
-        """In how many seconds the group has to be listed again, so that no change is noticed late."""
+        """How many seconds to wait before fetching the group's member list again. A longer wait could miss a heartbeat,
+        or delay the detection of a failure.
+        """
         self._threshold = threshold
         self._shows_renewals = shows_renewals
         self._known: dict[str, _KnownMember] = {}

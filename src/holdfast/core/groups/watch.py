@@ -21,7 +21,9 @@ T = TypeVar("T")
 log = get_logger("holdfast.watch")
 
 LOOK_S = 5.0
-"""The longest time between two reads of a watched state, in case a notification was lost."""
+"""The maximum number of seconds between two polls of watched data, such as a group's member list. Polling catches
+changes whose notification was lost.
+"""
 
 
 def check_in_s(runtime: Runtime, end_s: float) -> float:
@@ -101,7 +103,9 @@ class Watch(Generic[T]):
                     raise
                 if last_error is None:
                     log.warning(
-                        "cannot read %s to check it for changes; will try again: %s", self._turnstile.address, error
+                        "will try again, because %s could not be checked for changes: %s",
+                        self._turnstile.address,
+                        error,
                     )
                 last_error = error
                 self.look_at = runtime.now() + 0.5 + runtime.random() / 2

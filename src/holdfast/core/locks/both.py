@@ -23,7 +23,7 @@ from .options import LockSpec, check_timeout
 log = get_logger("holdfast.both")
 
 RELEASE_OLD_FOR_S = 600.0
-"""How long to repeat the release of an old lock whose server cannot be reached."""
+"""How many seconds to keep retrying the release of another library's lock while that lock's server is unreachable."""
 
 
 async def resolve(result: Any) -> Any:
@@ -32,15 +32,19 @@ async def resolve(result: Any) -> Any:
 
 
 async def release_unused(lease: LeaseBase) -> None:
-    """Release ``lease`` in order to roll back an unsuccessful attempt to acquire two locks together."""
+    """Release a ``lease`` that the application never got to use.
+
+    `Both` acquires a holdfast lock together with another library's lock. It calls this function to clean
+    up when that attempt fails.
+    """
     # Do not wait for retries: if the first attempt to release the lock fails, the client
     # keeps trying in the background.
     claim_state = lease._claim_state  # pyright: ignore[reportPrivateUsage]
     if type(claim_state) is ClaimState:
         await lease._session.undo(claim_state, 0.0)  # pyright: ignore[reportPrivateUsage]
     else:
-        # The lock has `sticky=True`. Releasing it normally needs no request, because the client
-        # caches the lease for reuse.
+        # The lock has `sticky=True`, so the client keeps its lease for reuse. An ordinary release is fine here, since
+        # it normally does not wait for the server.
         with contextlib.suppress(HoldfastError):
             await resolve(lease.release())  # type: ignore[attr-defined]
 
@@ -49,7 +53,10 @@ class ForeignLease(Protocol):
     """A single acquisition of another library's lock, with methods to acquire, renew and release it."""
 
     marked: bool
-    """Whether the server can tell this acquisition from all others, so that a late `undo` releases no later one."""
+    """Whether the lock's server stores a unique mark, such as a random token, for this acquisition.
+
+    If so, a failed release is safe to retry: it cannot free the lock after someone else has acquired it.
+    """
 
     async def acquire(self, timeout_s: float | None) -> bool:
         """Acquire the wrapped lock, which belongs to a third-party library, and return whether that succeeded in time.
@@ -59,9 +66,7 @@ class ForeignLease(Protocol):
         ...
 
     async def renew(self) -> bool:
-        """Renew this lock, which belongs to a library other than holdfast, if it can expire.
-        Return False if it was lost.
-        """
+        """Renew this third-party lock, and return False if it was lost. A lock that never expires needs no renewal."""
         ...
 
     async def release(self) -> None:
@@ -132,35 +137,33 @@ async def acquire(
         await _undo(session, old, lease)
         if lease is None:
             return None
-        # This point is reached if the third-party lock (`old`) expired while this client waited for the holdfast lock.
-        # Another client may now hold `old` and be waiting for the holdfast lock. Both locks have been released to let
-        # that client go first, and the loop tries again.
+        # The third-party lock `old` expired while we waited for the holdfast lock. Another client may now
+        # hold `old` and be waiting for the holdfast lock. We have just released both locks to let that
+        # client go first. Now try again.
 
 
 def last(session: Session, spec: LockSpec) -> PairedLease | None:
-    """Return the current thread's or task's most recent acquisition of the lock ``spec`` through
-    `Both`, or None if it holds none.
+    """Return the pair of locks that the current thread or task acquired last, or None if it holds none.
 
-    `Both` acquires a holdfast lock together with a lock from another library.
+    A pair is the holdfast lock ``spec`` plus a lock from another library, acquired together through `Both`.
     """
     pair: PairedLease | None = session.held_leases.top(_key(spec))
     return pair
 
 
 def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
-    """Remove a pair of locks from the current thread's or task's list of held locks, and return the
-    pair without releasing it.
+    """Remove a pair of locks from the current thread's or task's records, and return the pair without releasing it.
 
-    The pair consists of the holdfast lock ``spec`` and another library's lock. When a ``with`` statement ends,
-    ``block`` is the object in that statement, and selects the pair that it acquired. If ``block`` is None, the most
-    recent pair is removed. Raises `Misuse` if there is no such pair.
+    A pair is the holdfast lock ``spec`` plus a lock from another library. By default, the latest pair is removed.
+    At the end of ``with both:``, pass ``block=both`` to remove the pair that this statement acquired. Raises
+    `Misuse` if there is no such pair.
     """
     try:
         pair: PairedLease = session.held_leases.pop(_key(spec), block)[0]
     except KeyError:
         raise Misuse(
-            "cannot release the pair of locks Both(old, new): this thread or task does not hold both "
-            f"{spec.turnstile.address} and the other library's lock"
+            "cannot release this Both() object: this thread or task does not hold both of its locks, "
+            f"{spec.turnstile.address} and the lock that it is paired with"
         ) from None
     return pair
 
@@ -200,10 +203,10 @@ async def _release_old(pair: PairedLease, error: BaseException | None) -> None:
 
 
 async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
-    """Roll back a failed attempt to acquire two locks together, by releasing both.
+    """Roll back a failed attempt to acquire the two locks of a `Both`, even if the caller is interrupted.
 
-    ``old`` is the lock from another library. ``lease`` is the holdfast lease, or None if none was acquired. The
-    rollback finishes even if the caller is interrupted.
+    `Both` lets an application hold two locks while it migrates to holdfast. ``old`` is the lock of the library that is
+    being replaced. ``lease`` is the holdfast lease, or None if none was acquired.
     """
     begun = False
 
@@ -238,21 +241,21 @@ async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
 
 
 def _handle_failed_undo(session: Session, old: ForeignLease, error: Exception) -> None:
-    """Log that releasing another library's lock ``old`` failed with ``error``.
+    """Handle a failed release of the third-party lock ``old``: log ``error``, and retry in the
+    background if that is safe.
 
-    Also retry the release in the background, unless a late retry could release someone else's lock.
+    A retry is safe only if the lock's server checks who holds the lock. Otherwise the retry could free the lock after
+    someone else has acquired it.
     """
     if old.marked:
         log.warning(
-            "the release of the old lock failed and will be retried; this is the other library's lock in "
-            "Both(old, new): %s",
+            "the release of the old lock (the first argument of holdfast's Both()) failed and will be retried: %s",
             error,
         )
         session.runtime.spawn(_repeat_undo(session, old), "holdfast-old-lock")
     else:
         log.warning(
-            "the release of the old lock failed and is not retried; this is the other library's lock in "
-            "Both(old, new): %s",
+            "the release of the old lock (the first argument of holdfast's Both()) failed and is not retried: %s",
             error,
         )
 
@@ -274,8 +277,8 @@ def check_pair(old: Any, new: Any) -> None:
     """
     if new._spec.reentrant:
         raise Misuse(
-            "Both(old, new) cannot be reentrant, because the lock 'old' cannot be acquired twice: leave out "
-            "reentrant=True when you create the lock 'new'"
+            "Both() cannot be reentrant, because the lock in its first argument cannot be acquired twice: "
+            "leave out reentrant=True when you create the lock for its second argument"
         )
     if type(old) is type(new) and old._client is new._client and old._spec.key == new._spec.key:
         raise Misuse(

@@ -1,12 +1,12 @@
-"""Bookkeeping for sticky locks. When the application releases such a lock, the client caches the
-lease for its next acquisition.
+"""Bookkeeping for sticky locks. When the application releases a sticky lock, the client keeps holding the lease on the
+server, ready for the next acquisition.
 
-This module tracks the cached lease and the threads or tasks that take turns using it. It does no I/O. One mutex
-protects all of its state, and is only held briefly.
+The client's threads or tasks use that lease one at a time. This module tracks which one is using it, and which ones are
+waiting. It does no I/O. One mutex protects all of its state, and is only held briefly.
 
-``KeptLease.user`` says whose turn it is, and must always be updated last. That makes an exception such as
-KeyboardInterrupt safe halfway through an update. The interrupted caller still has the turn, and its lease object ends
-the turn when it is garbage-collected.
+``KeptLease.user`` names the current user, and must always be updated last. If KeyboardInterrupt strikes
+halfway through an update, the interrupted caller is then still the user. Its lease object is later
+garbage-collected, which passes the lock on.
 """
 
 from __future__ import annotations
@@ -37,15 +37,15 @@ class StickyUse:
     claim_state: ClaimState
 
     def __init__(self) -> None:
-        # The status of this acquisition. It starts as "not begun", is empty while the lock is being acquired or held,
-        # and ends as "released" or "given up".
+        # `over` is an empty string while the lock is being acquired or held. At other times it says why this
+        # acquisition is inactive: "not begun", "released" or "given up".
         self.over = "not begun"
         # Whether a background task has been asked to end this acquisition. That happens when an exception such as
         # KeyboardInterrupt interrupts an acquire or a release.
         self.is_ending = False
         self.life: LeaseLife | None = None
-        # This is set only if the thread or task ends without releasing the lock. The observer then logs a warning if
-        # other clients wait for the lock.
+        # If the lock's holder, a thread or task, ends without releasing it, a watcher is stored here. The watcher logs
+        # a warning if other clients wait for the lock.
         self.abandoned_watch: ClaimObserver | None = None
 
     @property
@@ -101,33 +101,36 @@ class KeptLease:
     another client wants the lock.
     """
 
-    # The client's threads and tasks take turns using this one lease.
+    # Only one of the client's threads or tasks uses the lease at a time. When that one releases the lock, the next one
+    # takes over the same lease.
 
     __slots__ = ("_forget", "_session", "batch_s", "claim_state", "key", "queue", "user", "was_kept", "yield_at")
 
     def __init__(self, session: Session, key: str, forget: Callable[[KeptLease], None]) -> None:
-        """Create an empty cache for the lease of the lock ``key``.
+        """Set up the state of the sticky lock ``key``, with no lease yet. A sticky lock stays held on the server after
+        the application releases it.
 
-        ``forget`` is a callback that removes this cache from the client. It is called once no lease is cached and no
+        ``forget`` is a callback that makes the client discard this object. It is called once there is no lease and no
         thread or task uses the lock.
         """
         self._session = session
         self._forget = forget
         self.key = key
         self.batch_s = 0.0
-        # The lease that the client caches from one acquisition of the lock to the next. It is stored here as soon as it
-        # is requested, so the server may not have granted it yet.
+        # The lease that all acquisitions of this lock share. It is set as soon as we request the lease, so the server
+        # may not have granted it yet.
         self.claim_state: ClaimState | None = None
         self.user: StickyUse | None = None
         self.queue: deque[StickyUse] = deque()
-        # This client keeps the lock on the server between uses. Once other clients are waiting for it, this is the
-        # time at which to give it up.
+        # `yield_at` is the time at which this client must stop reusing the lease and let other clients have the lock.
+        # It is infinite until another client starts to wait.
         self.yield_at = NEVER_S
         self.was_kept = False
 
     def keep(self, claim_state: ClaimState) -> None:
-        """Cache the lease ``claim_state``. After the application releases the lock, the client can then acquire it
-        again without asking the server.
+        """Keep the lease ``claim_state`` held on the server even after the application releases the lock.
+
+        This client can then acquire the lock again without a round trip.
         """
         with self._session.mutex:
             self.claim_state, claim_state.observer = claim_state, self
@@ -158,10 +161,10 @@ class KeptLease:
             user.abandoned_watch.on_wanted(claim_state)
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Remove the lease ``claim_state`` from this cache if it is time to let other clients have the lock.
+        """Decide whether to give up ``claim_state``, a lease that this client has kept holding for reuse.
 
-        Return True if it was removed; the caller should then release it on the server. Return False before the time
-        ``self.yield_at``, or while a thread or task is using the lease.
+        Return False before the time ``self.yield_at``, or while a thread or task is using the lease. Otherwise forget
+        the lease and return True. The caller should then release it on the server.
         """
         with self._session.mutex:
             claim_state.release_at = NEVER_S
@@ -175,8 +178,8 @@ class KeptLease:
             return True
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Remove a lease that has ended from this cache. The next thread or task that wants the lock must get a
-        new lease from the server.
+        """Forget the lease ``claim_state``, which has ended and so cannot be reused. The next thread or task that wants
+        the lock must get a new lease from the server.
         """
         with self._session.mutex:
             if self.claim_state is claim_state:
@@ -186,18 +189,18 @@ class KeptLease:
     # another, reusing the same lease.
 
     def end_use(self, use: StickyUse) -> ClaimState | None:
-        """End the acquisition ``use`` when a thread or task releases the lock. If possible, the lease stays cached for
-        this client's next acquisition.
+        """Record that a thread or task has released the lock. ``use`` is the object that tracked its acquisition.
+
+        If possible, the client keeps holding the lease on the server for its next acquisition, and None is returned.
+        Otherwise the lease is returned, and the caller must release it on the server.
         """
-        # Returns None if there is nothing left for the caller to do. If the lease cannot be kept, returns its
-        # `ClaimState`, and the caller must release the lease on the server.
         with self._session.mutex:
             claim_state = use.claim_state
             if use.over:
                 return None
             if self.user is not use or claim_state.ended:
-                # The lease has ended, or it is no longer this caller's turn, so there is nothing to cache. The caller
-                # must do an ordinary release. That raises `LeaseLost` if the lease was lost.
+                # The lease cannot be reused, because it has ended or this caller is no longer its user. The caller must
+                # do an ordinary release, which raises `LeaseLost` if the lease was lost.
                 return claim_state
             now = self._session.runtime.now()
             if self.claim_state is not claim_state or now >= self.yield_at or claim_state.is_over(now):
@@ -206,8 +209,8 @@ class KeptLease:
             claim_state.hold_until = NEVER_S
             if claim_state.on_lost:
                 claim_state.on_lost = []
-            # Detach this acquisition's monitoring (`life`) from the shared lease now. After `_pass_on`, another thread
-            # or task may already be using the lease.
+            # `life` reports events to the monitoring hooks, and belongs to the acquisition that is ending. Clear it
+            # first, because the next line may give the lease to another thread or task.
             claim_state.life = None
             self._pass_on(claim_state)
             use.over = "released"
@@ -226,8 +229,8 @@ class KeptLease:
         with self._session.mutex:
             if self.user is use:
                 claim_state = self.claim_state
-                # While a lease is being released or renewed, it is taken out of `self.claim_state`. Only the cancelled
-                # attempt `use` still refers to it then, so look there.
+                # `self.claim_state` is None while the lease is being released or renewed. In that case, get the lease
+                # from `use`, the acquisition that we are cancelling.
                 unkept = getattr(use, "claim_state", None) if claim_state is None else None
                 if unkept is not None or (claim_state is not None and (claim_state.ended or not claim_state.admitted)):
                     self._pass_on(None)
@@ -240,11 +243,10 @@ class KeptLease:
             return None
 
     def _pass_on(self, claim_state: ClaimState | None) -> None:
-        """Give the lock to the next thread or task of this client that waits for it. If none waits,
-        cache the lease for later.
+        """Pass the lock on to the next thread or task of this client that waits for it.
 
-        ``claim_state`` is the lease to pass on. If it is None, the next thread or task must get a
-        new lease from the server.
+        ``claim_state`` is the lock's lease. If nobody waits, the client keeps holding that lease for later. If
+        ``claim_state`` is None, the next thread or task must get a new lease from the server.
         """
         if claim_state is None:
             self.drop()
@@ -262,16 +264,16 @@ class KeptLease:
         elif self.yield_at < NEVER_S:
             self.schedule_release(claim_state)
         elif claim_state.renews and not self.was_kept:
-            # The lease is now idle, and stays cached until another client wants the lock. Some backends report waiting
-            # clients only in the reply to a renewal, so renew now.
+            # Nobody here needs the lock now, but we keep holding it until another client wants it. Some backends report
+            # waiting clients only in the reply to a renewal, so renew now.
             self.was_kept = True
             claim_state.due = min(claim_state.due, self._session.runtime.now())
             self._session.renewer.reschedule(claim_state)
 
     def schedule_release(self, claim_state: ClaimState) -> None:
-        """Schedule the cached lease to be released in the background at the time ``self.yield_at``.
+        """Schedule a background release of ``claim_state``, a lease that this client has kept holding for reuse.
 
-        The release is skipped if a thread or task is using the lease by then.
+        The release is due at the time ``self.yield_at``. It is skipped if a thread or task is using the lease then.
         """
         claim_state.release_at = self.yield_at
         self._session.renewer.reschedule(claim_state)

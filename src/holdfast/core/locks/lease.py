@@ -70,12 +70,13 @@ async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
 
 
 def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[Any, bool]:
-    """Remove the current thread's or task's most recent acquisition of the lock ``spec`` from its list of held locks.
+    """Remove the record that the current thread or task holds the lock ``spec``, and return ``(lease, must_release)``.
 
-    When a ``with`` statement ends, pass its lock object as ``block`` to remove that statement's acquisition instead.
+    By default, the latest acquisition is removed. At the end of ``with some_lock:``, pass ``block=some_lock`` to remove
+    what that statement acquired.
 
-    Return ``(lease, must_release)``. ``must_release`` is False if, for example, an outer acquisition of a reentrant
-    lock still uses the lease. Raises `Misuse` if there is no such acquisition.
+    ``must_release`` is False if, for example, an outer acquisition of a reentrant lock still uses the lease. Raises
+    `Misuse` if there is no such acquisition.
     """
     try:
         return session.held_leases.pop(spec.key, block)
@@ -87,11 +88,11 @@ def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[An
 
 
 def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, in_block: bool) -> Strategy:
-    """Return the strategy with which the current thread or task should wait for the lock ``spec``.
+    """Return how the current thread or task should wait for the lock ``spec``, for example by queueing or by polling.
 
-    This also detects a caller that would deadlock because it already holds the lock. A plain ``acquire()`` with a
-    timeout then gets `AcquireTimeout` at once. Any other such caller gets `Misuse`. The keyword argument ``in_block``
-    is true if the caller is a ``with`` statement.
+    Raises `Misuse` if the caller already holds the lock and would wait for itself. As an exception, ``acquire()`` with
+    a timeout gets an immediate `AcquireTimeout` instead. ``in_block`` is true for a ``with`` statement, which gets
+    `Misuse` even if it has a timeout.
     """
     held = session.held_leases
     own = held.leases(spec.key)
@@ -104,9 +105,15 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
     if not in_block and any(lease._ends_by_itself for lease in [*own, *other_side]):  # pyright: ignore[reportPrivateUsage]
         return spec.strategy
     if other_side and spec.weight == 1:
-        way_out = "for writing, and would wait for itself: it may read without acquiring the lock for reading"
+        way_out = (
+            "for writing, and would wait for itself: do not acquire the read lock, since the write lock already "
+            "allows reading"
+        )
     elif other_side:
-        way_out = "for reading, and would wait for itself: release that, acquire the lock for writing, and read again"
+        way_out = (
+            "for reading, and would wait for itself: release the read lock, acquire the write lock, and then "
+            "read your data again"
+        )
     elif (len(own) + 1) * spec.weight > spec.turnstile.capacity:
         way_out = "and would wait for itself: release it first; reentrant=True allows acquiring it again"
     else:
@@ -116,9 +123,9 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
 
 
 class _ReadAgain:
-    """The way to acquire a read lock that the calling thread or task already holds: try once, and never wait.
+    """An acquisition strategy for a thread or task that asks for a read lock that it already holds.
 
-    If a writer is already waiting, the attempt raises `Misuse`.
+    The strategy tries once and never waits. It raises `Misuse` if a writer is already waiting for the lock.
     """
 
     # The caller already holds the read lock, so a waiting writer is waiting for the caller. Queueing behind
@@ -137,14 +144,13 @@ def claim_state_of(session: Session, lease: LeaseBase) -> ClaimState:
     """Return the internal state of ``lease``. Raises `Misuse` unless the lease belongs to the client ``session``."""
     if not isinstance(lease, LeaseBase):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(
-            f"a cell is opened under a lease, but {lease!r} is not a lease: a cell is a lock-protected value, "
-            "so acquire the lock and pass the lease that it returns"
+            f"Cell.open() needs a lease, but {lease!r} is not a lease: acquire a lock, and pass the lease "
+            "that it returns"
         )
     if lease._session is not session:  # pyright: ignore[reportPrivateUsage]
         lease._session.refuse_fork()  # pyright: ignore[reportPrivateUsage]
         raise Misuse(
-            "this lease belongs to another client; get the lock-protected value with cell() from the same client "
-            "that acquired the lease"
+            "this lease belongs to another client; call cell(name).open(lease) on the client that acquired the lease"
         )
     return lease._held_claim_state()  # pyright: ignore[reportPrivateUsage]
 
@@ -176,7 +182,9 @@ class LeaseBase(OneInProcess):
 
     @property
     def name(self) -> str:
-        """The name of the lock, group, election or partition that is held."""
+        """The name of what this lease is for: a lock, a group that was joined, an election
+        that was won, or a partition.
+        """
         return self._claim_state.turnstile.name
 
     @property
@@ -249,8 +257,9 @@ class LeaseBase(OneInProcess):
 
     def __reduce__(self) -> NoReturn:
         raise Misuse(
-            f"the lease on {self._claim_state.turnstile.address} belongs to the client that acquired it: to hand it to "
-            "another process, pass the text that its detach() returns, and call client.attach(text) there"
+            f"the lease on {self._claim_state.turnstile.address} belongs to the client that acquired it and "
+            "cannot be pickled: to hand it to another process, call text = lease.detach() here and "
+            "client.attach(text) there"
         )
 
     def __repr__(self) -> str:
@@ -284,8 +293,8 @@ async def detach(session: Session, claim_state: ClaimState) -> str:
         )
     if type(claim_state) is not ClaimState:
         raise Misuse(
-            "a sticky lease, which its client keeps for reuse, cannot be handed to another process; acquire the "
-            "lock with sticky=False to hand its lease over"
+            "the lease of a lock with sticky=True cannot be handed to another process; create the lock with "
+            "sticky=False to allow that"
         )
     if claim_state.ended or claim_state.is_over(session.runtime.now()):
         raise LeaseLost(lost_message(claim_state))
@@ -340,7 +349,9 @@ def parse_detached(session: Session, text: str) -> ClaimState:
 
 
 async def attach(session: Session, claim_state: ClaimState) -> None:
-    """Take over a lease from another process, and renew it from now on. Raises `LeaseLost` if it has ended."""
+    """Take over a lease from another process, and renew it from now on. Raises `LeaseLost` if
+    the lease has already ended.
+    """
     claim_state.first_sent = session.runtime.now()
     status = await session.renew_one(claim_state)
     if status.state is not State.ADMITTED:

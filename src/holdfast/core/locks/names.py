@@ -18,7 +18,7 @@ from ...messages import get_logger
 log = get_logger("holdfast.lock")
 
 _ADDRESS = re.compile(r" at 0x[0-9a-fA-F]+>")
-"""The end of the text of an object whose class has no text of its own."""
+"""Matches the memory address in Python's default repr of an object, as in ``<Order object at 0x7f3a5c>``."""
 
 _NAMED = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 
@@ -34,10 +34,12 @@ class CalledFunction(NamedTuple):
     args: tuple[Any, ...]
     keywords: dict[str, Any]
     is_wrapped: bool
-    """Whether the call passes through another decorator, which may add arguments."""
+    """Whether another decorator sits between the lock decorator and ``function``. Such a decorator may supply arguments
+    that the caller did not pass.
+    """
 
     def has(self, names: set[str]) -> bool:
-        """Return whether the function has parameters with all these names."""
+        """Return whether the decorated function has a parameter for each name in ``names``."""
         return names <= {name for name, one in self.signature.parameters.items() if one.kind in _NAMED}
 
     @property
@@ -114,8 +116,8 @@ def call_namer(name: str, function: Callable[..., Any]) -> Callable[..., str] | 
         if not has_warned and _ADDRESS.search(filled):
             has_warned = True
             log.warning(
-                "the lock name %r contains the memory address of an object once it is filled in, so each "
-                "process gets a different lock: use a placeholder with a stable value, such as {self.id}",
+                "the lock name %r expands to a text with the memory address of an object, so each process "
+                "gets a different lock: use a placeholder with a stable value, such as {self.id}",
                 name,
             )
         return filled

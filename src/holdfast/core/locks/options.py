@@ -39,23 +39,23 @@ class LockOptions(CommonLockOptions, total=False):
     """The options of ``lock()``, ``rwlock()`` and ``semaphore()``.
 
     - ``timeout_s``: how long ``with``, ``acquire()`` and a decorated function wait for the lock. None waits for ever.
-      If ``on_busy`` is ``skip`` or ``raise``, a decorated function does not wait by default.
     - ``ttl_s``: the length of the lease in seconds, 15 by default. If the holder dies or loses contact with the server,
       it keeps the lock for up to this long.
-    - ``renew``: renew the lease in the background, each time a third of ``ttl_s`` has passed. Without it, the lease
-      ends ``ttl_s`` seconds after it was acquired.
+    - ``renew``: renew the lease in the background, three times per ``ttl_s``. With ``renew=False``, the lease ends
+      ``ttl_s`` seconds after it was acquired.
     - ``max_hold_s``: end the lease after this time, even if it could be renewed, in case the holder is stuck.
     - ``strategy``: how to wait: `Queue` (the default), `Spin`, `Poll`, `Backoff` or `Adaptive`.
     - ``reentrant``: let the thread or task that holds the lock acquire it again.
-    - ``on_busy``: what a decorated function does if the lock is taken: ``wait``, ``skip`` (return None) or ``raise``.
-    - ``on_unsure``: what `Lease.ensure_held` does after a failed renewal. With ``raise``, it raises at once. With
-      ``pass``, it raises only when the lease has expired.
+    - ``on_busy``: what a decorated function does if the lock is taken: ``"wait"``, ``"skip"`` (return None) or
+      ``"raise"``. The last two act at once, unless you also set ``timeout_s``.
+    - ``on_unsure``: what `Lease.ensure_held` does after a failed renewal. ``"raise"`` makes it raise at once.
+      ``"pass"`` lets the check pass until the lease has expired.
     - ``cancel_on_lost``: (asyncio and trio) cancel the body of ``async with`` if the lease is lost. True by default.
-    - ``sticky``: (``lock()`` only) cache the lease after a release, until another client wants the lock. This client
-      can then acquire it again without a round trip. All these acquisitions get the same fencing token, so the token
-      cannot be used for fencing outside holdfast.
-    - ``batch_s``: (with ``sticky``) how long this client may go on acquiring the lock once another
-      client wants it. 0 by default.
+    - ``sticky``: (``lock()`` only) keep holding the lock on the server after you release it, until another client wants
+      it. This client can then acquire it again without a round trip. All these acquisitions share one fencing token, so
+      the token cannot protect an external resource such as your database.
+    - ``batch_s``: (with ``sticky``) for how many seconds this client may keep reusing the lock while another
+      client waits. 0 by default.
     - ``payload``: your own bytes, stored with the lease. ``holdfast status --json`` shows them beside the holder.
     """
 
@@ -82,17 +82,17 @@ class LockSpec:
     payload: bytes = b""
 
     key: str = field(init=False, default="", compare=False)
-    """Identifies the lock in `HeldLeases`."""
+    """The dict key for this lock in the client's record of which thread or task holds which locks."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "key", f"{self.weight} {self.turnstile.address}")
 
     @property
     def other_side(self) -> str:
-        """For a read lock, the key of the matching write lock, and vice versa. For other kinds
+        """For a read lock, the ``key`` attribute of the matching write lock, and vice versa. For other kinds
         of locks, an empty string.
 
-        The client uses such keys to look up which locks a thread or task holds.
+        It is used to detect a thread or task that would deadlock by asking for one side while it holds the other.
         """
         if self.turnstile.kind != "rwlock":
             return ""
@@ -160,7 +160,9 @@ def _checked(engine: Capabilities, turnstile: Turnstile, weight: int, options: d
         raise Misuse(f"the option sticky is for lock() only, not for a {turnstile.kind}; leave out sticky=True")
     batch_s = spec.batch_s
     if batch_s is not None and not (spec.sticky and _is_number(batch_s) and 0 <= batch_s < math.inf):
-        raise Misuse(f"batch_s requires sticky=True and must be 0 seconds or more, not {shown(batch_s)}")
+        raise Misuse(
+            f"batch_s={shown(batch_s)} is not allowed: batch_s requires sticky=True and must be 0 seconds or more"
+        )
     check_payload(spec.payload)
     return spec
 
@@ -168,7 +170,7 @@ def _checked(engine: Capabilities, turnstile: Turnstile, weight: int, options: d
 OTHER_NAMES = {
     "blocking": "try_acquire(), which does not wait",
     "blocking_timeout": "timeout_s",
-    "timeout": "timeout_s (how long to wait) or ttl_s (the lease)",
+    "timeout": "timeout_s (how long to wait for the lock) or ttl_s (how long its lease lasts)",
     "expire": "ttl_s",
     "ttl": "ttl_s",
 }

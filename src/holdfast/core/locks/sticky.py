@@ -1,13 +1,13 @@
-"""Implements sticky locks. When the application releases such a lock, the client caches the lease, so the next
-acquisition needs no round trip.
+"""Implements sticky locks. When the application releases a sticky lock, the client keeps holding the lease on the
+server. The next acquisition then needs no round trip.
 
-A client caches one lease per lock. Its threads or tasks take turns with that lease, first come, first
-served. Each acquisition still gets its own lease object. If nothing is cached, the next acquisition gets a
-new lease from the server.
+A client keeps at most one lease per lock. Its threads or tasks use that lease one at a time, first come, first served.
+Each acquisition gets its own Python object to represent the shared lease. If the client has no lease, the next
+acquisition gets one from the server.
 
-When another client wants the lock, this client may go on using it for ``batch_s`` seconds, 0 by default. After that, it
-gives the lease back as soon as the current holder has finished. If the lease is lost, the current holder loses the
-lock, and the next one gets a new lease.
+Once another client wants the lock, this client may keep reusing the lease for ``batch_s`` seconds, 0 by default. It
+then releases the lease as soon as the thread or task that is using it has finished. If the lease is lost, that thread
+or task loses the lock, and the next one gets a new lease.
 """
 
 from __future__ import annotations
@@ -40,10 +40,11 @@ class StickyLeases:
         self._kept: dict[str, KeptLease] = {}
 
     def reuse(self, use: StickyUse, spec: LockSpec) -> bool:
-        """Try to reacquire a sticky lock without contacting the server, and return whether that succeeded.
+        """Try to acquire the lock ``spec`` without a round trip, by reusing a lease that this client
+        kept after its last release.
 
-        A client keeps the lease of a sticky lock after the application releases it. Reusing the lease fails if there is
-        none, or if it is in use, close to expiry, or about to be given up for another client.
+        ``use`` is a new object that will track this acquisition. Return True on success. Return False if there is no
+        idle lease with enough time left, or if it is another client's turn.
         """
         with self.session.mutex:
             kept = self._kept.get(spec.key)
@@ -84,9 +85,10 @@ class StickyLeases:
             raise
 
     async def try_acquire(self, use: StickyUse, spec: LockSpec) -> bool:
-        """Try to acquire the lock ``spec`` without waiting, and return whether that succeeded.
+        """Try to acquire a sticky lock without waiting, and return whether that succeeded.
 
-        If this client cached the lease after its last release, that lease is reused. ``use`` is a new object that
+        A sticky lock stays held on the server after the application releases it. If this client still holds
+        such a lease, it is reused. ``spec`` gives the lock's name and options. ``use`` is a new object that
         will track this acquisition.
         """
         use.life = self.session.new_life()
@@ -129,8 +131,8 @@ class StickyLeases:
                 )
 
     def _is_user(self, use: StickyUse) -> bool:
-        # `user` says whose turn it is to hold the lock. The previous holder wakes us just before it updates `user`, all
-        # under the mutex. Without the mutex, we could read the old value.
+        # A thread that passes the lock to us wakes us first, and only then sets `user` to us. It holds the mutex for
+        # both steps. Take the mutex too, or we could wake up and still see the old `user`.
         with self.session.mutex:
             return use.kept_lease.user is use
 
@@ -197,14 +199,16 @@ class StickyLeases:
 
 
 def _lasts(claim_state: ClaimState, now: float) -> bool:
-    """Return whether a lease is still valid and has more than a third of its ttl left."""
+    """Return whether a lease is still valid, with more than a third of its full duration left."""
     return claim_state.deadline - now > claim_state.claim.ttl_s / 3 and not claim_state.ended
 
 
 class StickyBase(LeaseBase):
-    """The base class of the lease objects of sticky locks. An instance stands for one acquisition.
+    """One acquisition of a sticky lock, as the application sees it. This is the base class of the objects that
+    ``acquire()`` returns for such locks.
 
-    After a sticky lock is released, the client keeps the underlying lease so that it can reuse it.
+    Releasing the object ends only this acquisition. The client keeps holding the lock on the
+    server, ready for the next one.
     """
 
     # This base class does no I/O. Subclasses add the methods that talk to the server.
@@ -261,7 +265,7 @@ class StickyBase(LeaseBase):
         if use.ended:
             raise LeaseLost(
                 f"this lease on {use.turnstile.address} cannot be used any more, because it was already "
-                f"{use.ended}: acquire the lock again"
+                f"{use.ended}: acquire the lock again to get a new lease"
             )
         return use.claim_state
 

@@ -18,8 +18,11 @@ from ..claim_state import ClaimState
 from ..session import Session
 
 CROWD = 16
-"""A client that holds or waits for this many locks asks for notifications before it queues for another one. Otherwise
-it would have to check each of them once notifications begin to arrive."""
+"""The number of held or awaited locks at which a client subscribes to "lock granted" notifications in advance.
+
+Normally a client subscribes only after it has had to queue for a lock. It must then ask the server about all its
+pending lock requests, in case it missed a notification. With many locks, that is costly.
+"""
 
 
 class Strategy(Protocol):
@@ -34,11 +37,12 @@ class Strategy(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Queue:
-    """A way to wait for a lock: sleep in a first-come, first-served queue.
+    """The default strategy for waiting for a lock: join a first-come, first-served queue on the
+    server, and sleep until woken.
 
-    Passing the lock to the next client costs two server commands, one wake-up and 0.4 ms of processor time. That
-    cost does not depend on the length of the queue. A waiting client renews its place three times per lease TTL,
-    and uses 0.01 % of a core.
+    Passing the lock to the next client costs two server commands, one wake-up and 0.4 ms of processor time. That cost
+    does not depend on the length of the queue. A waiting client renews its queue entry three times per lease TTL, to
+    keep the entry from expiring. Waiting uses 0.01 % of a core.
     """
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
@@ -56,9 +60,9 @@ class Queue:
             # If the client was not yet listening for notifications when it joined the queue, it may have missed "lock
             # granted". Ask the server for the current status.
             status = await session.renew_one(claim_state, deadline)
-        # `trusts` says whether to believe a "lock granted" notification without asking the server. A request that got
-        # no reply is resent with the same id, and so may have joined the queue twice. The notification could then be
-        # about the first entry, which has expired.
+        # `trusts` says whether to believe a "lock granted" notification without asking the server. Do not believe it if
+        # one of our requests got no reply and was resent. We may then have joined the queue twice under the same id.
+        # The notification could be for an earlier entry that has since expired.
         trusts = not claim_state.unknown
         while status.state is not State.ADMITTED:
             if status.state is not State.WAITING:
@@ -141,13 +145,13 @@ class Poll:
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """A way to wait for a lock: retry after random pauses that grow (exponential backoff with full jitter).
+    """A strategy for waiting for a lock: retry after random pauses that grow (exponential backoff with full jitter).
 
     The upper limit of a pause starts at ``first_s`` seconds, and doubles until it reaches ``most_s``.
 
-    A waiting client uses half as much processor time as with `Poll`. The lock's throughput is better than with `Poll`,
-    but only a tenth of that with `Queue`. This is the least fair strategy: a client that has waited long makes long
-    pauses, so newer clients overtake it.
+    Compared with polling (`Poll`), it uses half the processor time and gives a higher throughput. But waiting in a
+    queue (`Queue`) gives ten times the throughput. Backoff is also the least fair strategy: a client that has waited
+    long makes long pauses, so newer clients overtake it.
     """
 
     first_s: float = 0.005
@@ -210,4 +214,6 @@ class Adaptive:
 
 
 def _timeout(claim_state: ClaimState) -> AcquireTimeout:
-    return AcquireTimeout(f"{claim_state.turnstile.address} was not free in time; this client has left its queue")
+    return AcquireTimeout(
+        f"{claim_state.turnstile.address} was not free in time; this client has left the lock's queue"
+    )

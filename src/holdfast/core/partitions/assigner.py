@@ -35,8 +35,11 @@ from .worker import NOBODY, Preference, Worker
 log = get_logger("holdfast.partitions")
 
 LOCK_TTL_S = 3.0
-"""The lease of the lock that a member holds while it assigns the partitions, which takes milliseconds. If the member
-dies meanwhile, the others have to wait for the end of this lease."""
+"""The TTL, in seconds, of the lock that a process holds while it reassigns partitions.
+
+Reassigning takes only milliseconds. The TTL is short because the other processes must wait for it to
+run out if the holder dies.
+"""
 
 
 async def read(session: Session, group: Turnstile, timeout_s: float | None) -> Assignment:
@@ -83,10 +86,10 @@ class Assigner(PartitionObserver):
         self._ttl_s = ttl_s if engine.ttl_s is not None else max(engine.min_ttl_s, min(ttl_s, LOCK_TTL_S))
 
     def act_at(self) -> float:
-        """Return the time at which to call `act` next, either to reassign partitions or to check that moved
-        partitions have a new owner.
+        """Return the time at which this process next has work to do on the assignment of partitions.
 
-        If another process reassigns the partitions first, there may be nothing left to do by then.
+        That work is either to reassign the partitions, or to check that moved partitions have reached their new owners.
+        Call `act` at that time. Another process may have done the work by then.
         """
         return min(self._make_at(), self.transfers.check_at if self._outdated_since == NEVER_S else NEVER_S)
 
@@ -101,8 +104,8 @@ class Assigner(PartitionObserver):
                 return self._outdated_since
             return max(self._outdated_since, min(self._quiet_at, self._outdated_since + QUIET_MOST_S))
         if self._epoch != self.known.epoch:
-            # This process knows only its own partitions, not the latest owners of the others. So it cannot tell when an
-            # absent process's partitions must be reassigned.
+            # Partitions stay reserved for a while after their owner leaves. This process cannot tell when such a
+            # reservation ends, because it has read only its own part of the latest assignment. So schedule nothing.
             return NEVER_S
         return min((self._away_since[worker.name] + worker.grace_s for worker in self.known.away()), default=NEVER_S)
 
@@ -127,10 +130,11 @@ class Assigner(PartitionObserver):
             await self.transfers.check()
 
     async def change(self, change: Callable[[Assignment], Assignment], why: str) -> None:
-        """Update the stored assignment of partitions to processes, while holding the lock that protects it. ``change``
-        receives the current assignment and returns the new one.
+        """Take the lock that protects the stored assignment of partitions to processes, and update that assignment.
+
+        ``change`` receives the current assignment and returns the new one. ``why`` is the reason to record in the
+        history of assignments.
         """
-        # `why` describes the reason for the change, and is recorded in the history of assignments.
         claim_state = self._session.new_claim_state(self._lock, 1, self._ttl_s)
         await leases.acquire(self._session, claim_state, Queue(), None)
         await self._assign(claim_state, change, why)
@@ -186,8 +190,9 @@ class Assigner(PartitionObserver):
     async def _write(self, opening: cells.CellOpening, assignment: Assignment) -> bool:
         """Save ``assignment``, which says which process owns each partition, on the server.
 
-        ``opening`` is the write handle that `open_cell` returned. In a large group, each process's partitions are also
-        saved separately, so that a process can read just its own. Return whether that was done.
+        ``opening`` is a handle that grants write access to the stored assignment. In a large group, also save a
+        separate list of partitions for each process, so that each can read just its own. Return whether those
+        separate lists were saved.
         """
         has_shares = sum(bool(worker.id) for worker in assignment.workers) > intervals.WATCHERS
         changes = stored_shares.written(assignment, opening.version + 1) if has_shares else []
@@ -252,11 +257,10 @@ class Assigner(PartitionObserver):
 
 
 async def rebalance(session: Session, turnstile: Turnstile, ttl_s: float) -> Assignment:
-    """Redistribute all partitions among the processes that are now in the group ``turnstile``, and
-    return the new assignment.
+    """Redistribute all partitions among the processes that are running now, and return the new assignment.
 
-    This clears two kinds of restriction. Partitions are no longer held back for a process that has left but might
-    restart. And a process may again get partitions that it had refused with `decline`.
+    ``turnstile`` identifies the group of processes that share the partitions. Partitions that were reserved for a
+    restarting process are given to others. A process may also get partitions again that it had refused with `decline`.
     """
 
     def reset(known: Assignment) -> Assignment:
@@ -274,11 +278,14 @@ async def prefer(
     change: Callable[[Preference], Preference],
     why: str,
 ) -> Assignment:
-    """Change which or how many partitions one process wants, and reassign the partitions accordingly.
+    """Change which or how many partitions one process wants. Reassign the partitions accordingly, and
+    return the new assignment.
 
-    ``turnstile`` identifies the group of processes that share the partitions. ``change`` takes the process's old
-    `Preference` and returns the new one. ``last`` serves as the old one if the server has none stored. ``ttl_s`` limits
-    the lease on the lock that is held meanwhile. ``why`` is a reason, recorded in the history of reassignments.
+    - ``turnstile`` identifies the group of processes that share the partitions.
+    - ``ttl_s`` is an upper limit for the TTL of the lock that this function takes to make the change.
+    - ``last`` is the process's last known `Preference`. It is used if the server has none stored.
+    - ``change`` takes the old `Preference` and returns the new one.
+    - ``why`` is the reason to record in the history of reassignments.
     """
 
     def preferring(known: Assignment) -> Assignment:

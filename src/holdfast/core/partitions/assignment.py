@@ -2,12 +2,12 @@
 
 Each process gets a number of partitions in proportion to its weight, rounded up or down. Each new assignment is derived
 from the previous one, and moves as few partitions as possible. A partition keeps its owner unless that process is gone
-or has more than its share. Once processes report how much work each partition causes, `balance` divides that work
+or has more than its share. Processes may also report how much work each partition causes. That work is then divided
 instead of the number of partitions.
 
-This design has to store the assignment on the server. Hashing would need no stored state, but it is even only on
-average: with 100 partitions per process, the shares differ by about 10 %. Evening them out would move partitions
-between processes that have neither joined nor left.
+This design has to store the assignment on the server. Hashing would need no stored state, but gives unequal shares:
+with 100 partitions per process, they differ by about 10 %. Evening them out would move partitions between processes
+that have neither joined nor left.
 """
 
 from __future__ import annotations
@@ -30,10 +30,13 @@ from .worker import NOBODY, Preference, Worker
 LAYOUT = 1
 
 BYTES_PER_PARTITION = 8
-"""The stored size of a partition's owner and load: 2 and 4 bytes, in base64."""
+"""How many bytes one partition takes up in the stored assignment.
+
+Its owner takes 2 bytes, and the amount of work that it causes takes 4. Base64 encoding turns those 6 bytes into 8.
+"""
 
 UNREPORTED = -1.0
-"""Is stored in place of a load that nobody has reported."""
+"""The value stored as a partition's load when no process has reported how much work that partition causes."""
 
 
 @dataclass(frozen=True)
@@ -64,7 +67,7 @@ class Assignment:
 
     @staticmethod
     def new(count: int) -> Assignment:
-        """Return an assignment of ``count`` partitions to processes in which no partition has an owner yet."""
+        """Return an empty assignment: it has ``count`` partitions, and no process owns any of them yet."""
         return Assignment((NOBODY,) * count)
 
     def of(self, member_id: str) -> set[int]:
@@ -87,8 +90,10 @@ class Assignment:
         return [worker for worker in self.workers if not worker.id]
 
     def fits(self, present: Sequence[Worker]) -> bool:
-        """Return whether this assignment of partitions was made for exactly the processes in
-        ``present``, and so is up to date.
+        """Return whether this assignment of partitions is up to date.
+
+        ``present`` lists the processes that are running now. The assignment is up to date if it was made
+        for exactly those processes.
         """
         return {worker for worker in self.workers if worker.id} == set(present)
 
@@ -117,9 +122,10 @@ class Assignment:
         return next((one for one in self.preferences if one.member == member_id), None)
 
     def preferring(self, preference: Preference) -> Assignment:
-        """Return a copy of this assignment in which ``preference`` replaces the earlier preference of the same process.
+        """Return a copy of this assignment of partitions, updated with one process's new ``preference``.
 
-        A preference says how many or which partitions a process wants. No partition changes its owner yet.
+        A preference says how many or which partitions a process wants. It replaces that process's earlier preference.
+        No partition changes its owner yet.
         """
         others = (one for one in self.preferences if one.member != preference.member)
         return replace(self, preferences=(*others, preference))

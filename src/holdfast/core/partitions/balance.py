@@ -16,14 +16,24 @@ from .division import Refusals
 from .worker import NOBODY, Worker
 
 UNEVEN, EVEN = 1.25, 1.05
-"""Partitions begin to move when a giver's level is ``UNEVEN`` times the level that a taker would get, and go on moving
-down to ``EVEN`` times. The gap between the two keeps partitions in place while the reports jitter."""
+"""The thresholds at which load balancing starts (``UNEVEN``) and stops (``EVEN``) moving partitions between workers.
+
+Each is a ratio: the load of a busy worker, divided by the load that another would have after taking one of its
+partitions. Both loads are per unit of weight. The gap between the thresholds keeps small swings in load from moving
+partitions back and forth.
+"""
 
 NEARLY_ALONE = 1.1
-"""A member's other partitions do not begin to move while its load is at most this many times its heaviest partition."""
+"""The threshold for deciding that one partition causes nearly all of a worker's load.
+
+That is so if the worker's total load is at most this many times the load of its heaviest partition. Moving its lighter
+partitions to other workers would hardly help, so they do not trigger a rebalancing.
+"""
 
 IDLE = 0.05
-"""The least load that a partition counts for, as a part of the average. So idle partitions are spread, too."""
+"""The minimum load that the load balancer assumes for a partition, as a fraction of the average load. Without a
+minimum, all idle partitions could end up on one worker.
+"""
 
 
 def balance(
@@ -33,14 +43,15 @@ def balance(
     refusals: Refusals,
     loads: Sequence[float | None],
 ) -> list[int]:
-    """Assign partitions to ``workers`` so that each worker's load is proportional to its weight,
-    while moving few partitions.
+    """Assign partitions to ``workers`` so that each worker's load is proportional to its ``weight`` field. Move as
+    few partitions as possible.
 
-    Return the new owner of each partition, as an index into ``workers``. A worker that is temporarily absent keeps its
-    partitions, but gets no new ones.
+    Return the new owner of each partition, as an index into ``workers``. A worker with an empty ``id`` is temporarily
+    absent. It keeps its partitions, but gets no new ones.
 
     - ``current`` gives the present owner of each partition, in the same form as the result.
-    - ``former_zones`` gives each partition's last availability zone, where it stays if possible.
+    - ``former_zones`` gives the availability zone of each partition's last owner. A new owner
+      in that zone is preferred.
     - ``refusals`` maps a partition to the workers that must not get it.
     - ``loads`` gives each partition's load, or None where it is unknown. At least one load must be above 0.
     """
@@ -55,9 +66,9 @@ def balance(
 
 
 def counted(loads: Sequence[float | None]) -> list[float]:
-    """Return the load to assume for each partition when balancing them, given their reported ``loads``.
+    """Return the reported ``loads`` of the partitions, adjusted for use by the load balancer.
 
-    A partition that has no reported load (None) is assumed to have the average load.
+    A missing load (None) is replaced by the average. A very small load is raised to a minimum.
     """
     reported = [load for load in loads if load is not None]
     average = sum(reported) / len(reported)
@@ -78,12 +89,12 @@ class _Fleet:
         self._zones = [worker.zone for worker in workers]
         self._weights = {number: worker.weight for number, worker in enumerate(workers) if worker.id}
         self._most_weight = max(self._weights.values(), default=1)
-        # `_owned` maps each worker to a sorted list of its partitions, as (size, partition) pairs. `_ranking`, below,
-        # lists the workers sorted by level, which is a worker's total load divided by its weight.
+        # Maps each worker to its partitions, as (load, partition) pairs with the lightest first.
         self._owned: dict[int, list[tuple[float, int]]] = {number: [] for number in self._weights}
         for size, partition in sorted(zip(sizes, range(len(sizes)), strict=True)):
             if places[partition] in self._owned:
                 self._owned[places[partition]].append((size, partition))
+        # A worker's level says how busy it is: its total load divided by its weight.
         self._levels = {n: sum(size for size, _ in owned) / self._weights[n] for n, owned in self._owned.items()}
         self._ranking = sorted((level, number) for number, level in self._levels.items())
 
@@ -116,7 +127,10 @@ class _Fleet:
         return any(self._best_move(giver, UNEVEN) for giver in self._weights)
 
     def even_out(self) -> None:
-        """Move partitions away from the busiest workers until no move is worthwhile."""
+        """Move partitions from busy workers to less busy ones.
+
+        Stop when every further move would leave the receiving worker nearly as busy as the giving one was, or busier.
+        """
         has_moved = True
         # Repeat until a whole pass moves nothing, because one move can make another worthwhile for a
         # worker that was already checked.
@@ -132,11 +146,11 @@ class _Fleet:
                     done.add(giver)
 
     def _best_move(self, giver: int, margin: float) -> tuple[int, int] | None:
-        """Choose a partition to move away from the worker ``giver``, and the least busy worker that can take it.
+        """Choose a partition to move from the worker ``giver`` to the least busy worker that can take it.
 
-        Return ``(partition, taker)``, or None if no move helps. After the move, the taker must be less
-        busy than the giver was before, by a factor of more than ``margin``. How busy a worker is means its
-        load divided by its weight.
+        Return ``(partition, taker)``, or None if no move helps enough. ``margin`` says how much is enough. For
+        example, with 1.25, the giver's old load must be more than 1.25 times the taker's new load. Loads are compared
+        per unit of a worker's weight.
         """
         owned, level, weight = self._owned[giver], self._levels[giver], self._weights[giver]
         limit = level / margin

@@ -29,7 +29,9 @@ MAX_RUNNING = 64
 """How many callbacks of one member run at the same time, each in a thread or task of its own."""
 
 SLOW_S = 1.0
-"""A callback that has run for longer no longer counts towards `MAX_RUNNING`, since it may never return."""
+"""After this many seconds, a running callback stops counting towards the limit on concurrent callbacks (`MAX_RUNNING`).
+Otherwise callbacks that never return would block all others.
+"""
 
 
 class PartitionEvent(NamedTuple, Generic[L]):
@@ -77,8 +79,8 @@ class PartitionCallbacks(Generic[L]):
         self._on_revoked = on_revoked
         self._wake = wake
         self._waiting: deque[HeldPartition[L]] = deque()
-        # Maps each partition whose callback is running to the time at which the callback started. The entry of a slow
-        # callback is dropped while it still runs, so that it does not keep other callbacks from starting.
+        # Maps each partition whose callback is running to the time at which that callback started. No new callback
+        # starts while this dict has `MAX_RUNNING` entries. So slow callbacks are dropped from it, to make room.
         self._running: dict[HeldPartition[L], float] = {}
         self._finished: deque[HeldPartition[L]] = deque()
         self._stream: deque[tuple[HeldPartition[L], PartitionEvent[L]]] | None = None
@@ -105,7 +107,9 @@ class PartitionCallbacks(Generic[L]):
             self._start_callbacks()
 
     def take_finished(self) -> list[HeldPartition[L]]:
-        """Return the partitions whose gain or loss the application has finished handling since the last call."""
+        """Return the partitions for which the application has finished handling an "assigned" or "revoked" event. Each
+        event is reported only once.
+        """
         # An event counts as handled once its callback has returned. If the application iterates over the events
         # instead, an event counts as handled when the application asks for the next one.
         if self._reader_left and self._stream is not None:
@@ -124,9 +128,8 @@ class PartitionCallbacks(Generic[L]):
 
     @property
     def check_at(self) -> float:
-        # Return when the next queued callback could start. Only a few callbacks may run at once, but one
-        # that has run for `SLOW_S` seconds no longer counts. So a slot opens `SLOW_S` seconds after the
-        # oldest running callback started.
+        # The result is the time at which a queued callback can next get a slot. Only `MAX_RUNNING` callbacks may run at
+        # once, but the oldest one gives up its slot after `SLOW_S` seconds.
         return next(iter(self._running.values())) + SLOW_S if self._waiting and self._running else NEVER_S
 
     def forget(self, held: HeldPartition[L]) -> None:
@@ -135,14 +138,15 @@ class PartitionCallbacks(Generic[L]):
             self._waiting.remove(held)
 
     def leave(self) -> None:
-        # Normally, a partition is released only when the application's loop over the events asks for the next event. If
-        # `leave` is called from inside that loop, waiting for the loop would block. Detect that case, so that all
-        # pending events count as handled.
+        # Before this process leaves its group, it waits for the application's `for` loop over `events()` to handle
+        # each revoked partition. That would deadlock if the loop's own body called `leave`. Detect that case, so that
+        # we do not wait for the loop.
         self._reader_left = self._reader is self._runtime.local_values()
 
     def close(self) -> None:
-        """End the application's loop over partition events, because this process has left and
-        there will be no more events.
+        """End the stream of "partition assigned" and "partition revoked" events that the application iterates over.
+
+        Call this once the process has left the group that shares the partitions.
         """
         self._closed = True
         self._stream_mailbox.post(Signal(model.NUDGE))
@@ -178,10 +182,10 @@ class PartitionCallbacks(Generic[L]):
     # The following methods serve users who iterate over `events()` instead of passing callbacks.
 
     def start_stream(self) -> bool:
-        """Start queueing an event whenever this process gains or loses a partition, for the application to iterate
-        over. Return False if this was started before.
+        """Start the stream of events that tells the application when this process gains or loses a partition.
 
-        Raises `Misuse` if the application has registered callbacks for these events instead.
+        Return True, or False if the stream was already started. Raises `Misuse` if the application has registered
+        callbacks for these events instead.
         """
         if self._on_assigned is not None or self._on_revoked is not None:
             raise Misuse("join(on_assigned=…, on_revoked=…) and events() cannot be used together; choose one of them")

@@ -10,10 +10,15 @@ from collections.abc import Collection, Mapping, Sequence
 from .worker import NOBODY, Worker
 
 Refusals = Mapping[int, Collection[int]]
-"""The workers that cannot own a partition, as indexes, by partition. Partitions that anybody can own are left out."""
+"""Maps a partition number to the workers that must not get that partition. Each worker is given as an index into the
+list of workers. Partitions that any worker may get are left out.
+"""
 
 MOST_REPEATS = 5
-"""How often a division with refusals is repeated at most, until it changes nothing."""
+"""The maximum number of extra passes when dividing partitions among workers.
+
+Extra passes are needed only if a worker refuses some partitions. They stop early once a pass moves no partition.
+"""
 
 
 def share_out(
@@ -28,9 +33,9 @@ def share_out(
     - ``refusals`` maps a partition to the workers that must not get it. If that is all live workers, it gets no owner.
     """
     places = _divide(current, former_zones, workers, refusals or {})
-    # Refused partitions can leave a worker with more than its share. Shares are rounded in favour of workers that
-    # already own more, so dividing again could move further partitions. Repeat now until nothing moves, so that the
-    # next rebalancing does not move them.
+    # If some workers refuse certain partitions, one pass may not give a stable result. Other workers end up with extra
+    # partitions, and that changes how the next pass rounds the shares. Repeat until nothing moves, or the next
+    # rebalancing would move partitions needlessly.
     for _ in range(MOST_REPEATS if refusals else 0):
         before, places = places, _divide(places, former_zones, workers, refusals or {})
         if places == before:
@@ -79,14 +84,16 @@ def _divide(
 def _place_refused(
     partition: int, places: list[int], free: list[int], present: Sequence[int], refusals: Refusals
 ) -> None:
-    """Choose an owner for ``partition``, which some processes are unwilling to take.
+    """Find an owner for ``partition``, which some processes refuse to take. Of the others, prefer the one that
+    is furthest below its share.
 
-    ``present`` lists the live processes. ``refusals`` maps a partition to the processes that will not take it.
-    ``places`` gives the owner of each partition, and ``free`` says how many more partitions each process should get.
-    This function updates ``places`` and ``free``.
+    ``places`` gives the owner of each partition. ``free`` says how many more partitions each process should get. Both
+    lists are updated in place.
+
+    ``present`` lists the live processes. ``refusals`` maps a partition to the processes that refuse it.
     """
-    # Prefer the willing process that needs the most additional partitions. If no willing process needs any, one takes
-    # this partition anyway. In exchange, it passes another partition to a process that has too few.
+    # All processes that accept this partition may already have their full share. Then one of them takes it anyway, and
+    # gives one of its other partitions to a process that has too few.
     able = [number for number in present if number not in refusals[partition]]
     heir = max(able, key=free.__getitem__)
     places[partition] = heir

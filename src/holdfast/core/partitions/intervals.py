@@ -13,37 +13,69 @@ from __future__ import annotations
 from ..groups.watch import LOOK_S
 
 RANK_S, RANKS = 0.3, 5
-"""The member that joined first assigns the partitions. In case it does not, each of the next ``RANKS`` members waits
-``RANK_S`` seconds longer than the one before it."""
+"""The delays that decide which process reassigns the partitions when a process joins or leaves their group.
+
+The oldest process does it at once. The next ``RANKS`` processes are fallbacks, and step in ``RANK_S`` seconds apart
+if nobody has done it yet.
+"""
 
 JUNIOR_S = 0.1
-"""How many seconds longer each member after the first ``RANKS`` waits than the one before it."""
+"""The delay, in seconds, between the later fallback processes for reassigning partitions.
+
+If the oldest process in the group fails to reassign the partitions, the others step in one by one. The first ``RANKS``
+of them do so ``RANK_S`` seconds apart. All later ones use this shorter step.
+"""
 
 SENIORS = 2
-"""How many members, the first to have joined, list all members as soon as one has joined or left."""
+"""How many processes fetch their group's member list at once when a process joins or leaves.
+
+The oldest processes have this job, since they are the first in line to reassign the group's partitions.
+"""
 
 WATCHERS = 8
-"""How many members, the first to have joined, also list all members when a lease could expire, since nobody reports the
-death of a member. The others read only their own share of the assignment."""
+"""How many processes in a group watch for crashed members, whose partitions must be reassigned.
+
+The server sends no notification when a member dies. So the oldest processes fetch the member list whenever a member's
+lease could expire. All other processes normally read only their own list of partitions.
+"""
 
 BACKUP_S, BACKUP_STEP_S = 0.3, 0.02
-"""How long the first member after the ``SENIORS`` waits before it lists the members, and how much longer each next one
-does."""
+"""How many seconds a process waits for others to reassign the partitions after its group has changed. If they do not,
+it fetches the member list itself.
+
+The two oldest processes never wait. The third waits ``BACKUP_S``, and each later process waits ``BACKUP_STEP_S``
+longer than the one before.
+"""
 
 PAUSE_S, PAUSE_MOST_S = 0.0005, 2.0
-"""The least time between two listings by one member, and between two assignments: ``PAUSE_S`` for each present member,
-and at most ``PAUSE_MOST_S`` in all."""
+"""The minimum pause, in seconds, between two reassignments of a group's partitions. A process also pauses this long
+between two fetches of the group's member list.
+
+The pause is ``PAUSE_S`` times the number of processes in the group, capped at ``PAUSE_MOST_S``.
+"""
 
 READ_S, READ_MOST_S = 0.003, 0.05
-"""How long a member waits to read a new assignment after the first notification, at least and at most. The lock for it
-causes two notifications, and one read is enough for both."""
+"""The shortest and longest delay, in seconds, between a notification that partitions are being
+reassigned and reading the result.
+
+The process that reassigns them takes a lock and then releases it. Each of those steps sends a notification. The
+delay lets one read cover both.
+"""
 
 LISTS_PER_S, READS_PER_S = 10.0, 50.0
-"""How often in a second all members together list each other and read the assignment without a notification, in case
-one was lost."""
+"""Target polling rates, per second, for a whole group of processes that share partitions. They poll in
+case a notification was lost.
+
+``LISTS_PER_S`` applies to fetching the group's member list. ``READS_PER_S`` applies to
+reading who owns which partition.
+"""
 
 REPORT_S, REPORTS_PER_S = 5.0, 1.0
-"""The least time between two writes of loads by one member, and the most such writes in a second by all members."""
+"""Limits on how often processes save reports of how much work their partitions cause.
+
+One process waits at least ``REPORT_S`` seconds between two saves. All processes together save at most
+``REPORTS_PER_S`` times per second.
+"""
 
 
 def act_delay_s(rank: int) -> float:
@@ -52,7 +84,7 @@ def act_delay_s(rank: int) -> float:
 
     ``rank`` is its position in the order of joining. Processes that joined earlier wait less, so they get to act first.
     """
-    # The first process to join has rank 0, and does not wait.
+    # The oldest process in the group has rank 0, and does not wait.
     return RANK_S * min(rank, RANKS) + JUNIOR_S * max(0, rank - RANKS)
 
 

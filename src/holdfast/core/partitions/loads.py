@@ -18,24 +18,32 @@ from .assigner import Assigner
 from .assignment import BYTES_PER_PARTITION
 
 MAX_LOAD = 1e30
-"""The highest load. Loads are stored as floats of 32 bits."""
+"""The largest value that an application may report as a partition's load. It must fit into a 32-bit float, since
+loads are stored that way.
+"""
 
 NOTICEABLE = 0.1
-"""Reports are stored when together they differ from the stored loads by more than this part of the member's load."""
+"""How much the loads of a process's partitions must change before the process saves them on the server again.
+
+The changes are added up, and must exceed this fraction of the total load that was last saved for those partitions.
+"""
 
 CHECKS = 3
-"""At how many checks in a row the load has to be uneven before partitions move. Members store their reports at
-different times, so a load that rises everywhere looks uneven until each of them has had its turn."""
+"""How many consecutive checks must find the load unevenly spread over the processes before partitions are moved.
+
+Processes save their loads at different times. So a load that rises everywhere looks uneven
+until all of them have saved.
+"""
 
 
 class LoadReporter:
-    """A buffer for the application's reports of how much work each of this process's partitions causes.
+    """A reporter that tells the server how much work each of this process's partitions causes.
 
-    It saves the reports on the server regularly. If some processes stay busier than others, it has
-    the partitions rebalanced.
+    The application supplies the numbers, and the reporter saves them regularly. If some processes stay busier than
+    others, the reporter triggers a rebalancing.
 
-    It has no timer of its own: its owner must call `check` at the time in the attribute ``due_at``. To request an
-    earlier check, it calls the constructor's ``wake`` callback.
+    The reporter has no timer. The caller must call `check` at the time in the attribute ``due_at``. The reporter calls
+    the ``wake`` callback when it needs an earlier check.
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, assigner: Assigner, wake: Callable[[], None]) -> None:
@@ -53,9 +61,11 @@ class LoadReporter:
     def report(self, partition: int, claim_state: ClaimState, load: float | None) -> None:
         """Note how much work ``partition`` causes, to be saved on the server later.
 
-        ``load`` is the application's figure, or None to clear it. ``claim_state`` is this process's lease on
-        the partition. With the blocking API, the application's thread calls this method, possibly while
-        `check` runs in the background.
+        ``load`` is a number in a unit of the application's choice, or None to clear the last report. ``claim_state`` is
+        this process's lease on the partition.
+
+        With the blocking API, this runs in the application's thread. A background thread may be saving
+        the reports at the same time.
         """
         if load is not None and not (isinstance(load, int | float) and 0 <= load <= MAX_LOAD):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise Misuse(
@@ -76,10 +86,10 @@ class LoadReporter:
             self._wake()
 
     async def check(self) -> None:
-        """Save the application's latest figures for how much work each partition causes, if a save is due
-        and the figures have changed.
+        """Run the periodic check of the partitions' loads, if it is due.
 
-        If the work stays unevenly spread over the processes for several checks in a row, reassign the partitions.
+        First save the loads that the application has reported, if they have changed. Then reassign the partitions if
+        some processes have been too busy for several checks in a row.
         """
         now, assigner = self._session.runtime.now(), self._assigner
         if self.due_at == NEVER_S and self._reports:
@@ -94,8 +104,8 @@ class LoadReporter:
             return
         self._plan(now)
         loads = dict(reports.values())
-        # Always save the first figure for a newly acquired partition, even if it looks unchanged. Our copy of the
-        # stored figures may be outdated, because the previous owner may have saved a different one.
+        # Always save the first load reported for a newly acquired partition, even if it looks unchanged. The previous
+        # owner may have saved a different load that we have not read yet.
         if self._uneven_checks or reports.keys() - self._stored or self._has_changed(loads):
             await assigner.store_loads(loads)
             self._stored = set(reports)

@@ -31,8 +31,11 @@ MAX_PARTITIONS = 1 << 16
 MAX_WEIGHT = 1_000_000
 
 SAME_NAME_CHECK_S = 0.1
-"""How often a joining member checks whether an earlier member with its name is gone. Among many members it checks less
-often."""
+"""The minimum number of seconds between checks while a process waits for its name to become free.
+
+A process that joins a group to share partitions must wait if an earlier member still has the same name. In a large
+group, the checks are further apart.
+"""
 
 
 class MemberInfo(NamedTuple):
@@ -87,10 +90,11 @@ class Participant(NamedTuple):
 
 
 def member_turnstile(engine: Capabilities, name: str, count: int, ttl_s: float) -> Turnstile:
-    """Return the identifier of the group that a process must join to get partitions of the workload ``name``.
+    """Return the `Turnstile` that identifies a group of processes on the server. The group's members divide the
+    workload ``name`` among themselves.
 
-    ``count`` is the workload's total number of partitions. Raises `Misuse` for invalid arguments, and `Unsupported` if
-    the backend ``engine`` does not support partitions.
+    The workload is split into ``count`` partitions. Raises `Misuse` for invalid arguments, and `Unsupported` if the
+    backend ``engine`` does not support partitions.
     """
     if not (engine.groups and engine.cells):
         raise Unsupported(
@@ -128,8 +132,8 @@ def member_info(name: str | None, weight: int, zone: str, grace_s: float, payloa
         raise Misuse(f"grace_s must be from 0 to 86400 seconds (a day), not {shown(grace_s)}")
     if grace_s and name is None:
         raise Misuse(
-            "grace_s needs name= as well: grace_s reserves a process's partitions while it restarts, and the "
-            "restarted process is recognised by its name; use the same name at every start"
+            "grace_s needs name= as well, so that a restarted process can be recognised and get its "
+            "partitions back: pass the same name at every start"
         )
     return MemberInfo(name or "", weight, zone, grace_s, payload)
 
@@ -144,14 +148,16 @@ def check_weight(weight: int) -> None:
 
 
 def members_of(snapshot: Snapshot) -> list[tuple[ClaimView, MemberInfo]]:
-    # `snapshot.admitted` lists the group's entries on the server. A normal member's entry has `weight` 0. Any other
-    # entry is a placeholder for a process that is leaving, so skip it.
+    # `snapshot.admitted` lists the group's entries on the server. Regular members have entries with `weight` 0. A
+    # process that is about to leave marks itself with a nonzero `weight`, and no longer counts as a member.
     return [(claim, MemberInfo.load(claim.payload)) for claim in snapshot.admitted if not claim.weight]
 
 
 def participants(snapshot: Snapshot) -> list[Participant]:
-    """Return the processes that share a set of partitions, as listed in ``snapshot`` of their group. They are in order
-    of joining, each with the weight that it gave when it joined.
+    """Return the processes that share a workload's partitions, in the order in which they joined.
+
+    ``snapshot`` is the state of their group, as read from the server. Each process is listed with its initial weight,
+    even if it has changed that weight since.
     """
     return [
         Participant(claim.id, claim.owner, info.payload, claim.token, info.name or claim.id, info.weight, info.zone)
@@ -190,8 +196,8 @@ class Membership:
 
     @property
     def is_lost(self) -> bool:
-        """Whether this process is currently outside the group that shares the partitions: it has not joined,
-        or its membership has ended.
+        """Whether this process lacks a valid membership in its group. That is true both before it has joined and
+        after its membership has ended.
         """
         return self._claim_state is None or bool(self._claim_state.ended)
 
@@ -228,9 +234,9 @@ class Membership:
                 wait_until = now + min(former[0].remaining_s, 2 * self._ttl_s) + 0.2
             elif now >= wait_until:
                 raise Misuse(
-                    f"the partition set {self._turnstile.name!r} is already shared by a live member named "
-                    f"{name!r}: the process {former[0].owner} joined under that name {former[0].age_s:.0f} s "
-                    "ago; give each member a name of its own"
+                    f"cannot join partitions({self._turnstile.name!r}), because there is already a live "
+                    f"member named {name!r}: the process {former[0].owner} joined under that name "
+                    f"{former[0].age_s:.0f} s ago; give each member a name of its own"
                 )
             # Each round of this loop fetches the whole member list, so pause longer in a large group.
             pause_s = max(SAME_NAME_CHECK_S, SAME_NAME_CHECK_S / 10 * len(snapshot.claims))
@@ -242,10 +248,12 @@ class Membership:
             await self._session.undo(self._claim_state)
 
     async def retire(self) -> None:
-        """Announce that this process is leaving, so that others get its partitions."""
-        # This process may still be working on partitions, so the total number of partitions must not change yet. The
-        # server enforces that number only while the group has an entry. So replace this process's entry with a
-        # placeholder that does not count as a member.
+        """Announce that this process is leaving the group that shares a workload, so that its partitions are
+        reassigned to other processes.
+        """
+        # Do not simply delete our entry in the group; replace it with a placeholder that does not count as a member. We
+        # may still be working on partitions. If the group became empty, the server would let a process join with a
+        # different number of partitions.
         if self._claim_state is None or self._claim_state.ended:
             return
         info = self._info._replace(name=self.worker, payload=b"")

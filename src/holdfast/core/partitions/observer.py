@@ -18,14 +18,22 @@ from .transfers import TransferTracker
 from .worker import Preference, Worker
 
 QUIET_S, QUIET_MOST_S = 0.1, 0.5
-"""After a member has joined, a new assignment waits until no other has joined for ``QUIET_S``, since several often
-start together. It waits at most ``QUIET_MOST_S`` in all."""
+"""How many seconds to put off reassigning partitions after a process joins the group, since
+processes often start in bursts.
+
+The wait ends once no process has joined for ``QUIET_S``, or after ``QUIET_MOST_S`` at the latest.
+"""
 
 FRESH_S = 0.05
-"""A list of the members that is no older than this is good enough to make an assignment from."""
+"""The maximum age, in seconds, of a cached list of group members that may still be used to
+assign partitions to them.
+"""
 
 REMEMBERED_S = 60.0
-"""How long the end of a member's lease is remembered, to tell a member that was lost from one that left."""
+"""How many seconds to remember the expiry time of a group member's lease after that time has passed.
+
+When a member disappears, this time shows whether its lease ran out or the member stopped earlier.
+"""
 
 
 def workers_of(snapshot: Snapshot) -> list[Worker]:
@@ -58,10 +66,10 @@ class PartitionObserver:
 
     - ``member_id`` is this process's id in the group.
     - ``share`` is the set of partitions that this process should own.
-    - ``known`` is the last full table of partition owners that it read. In a large group, most members
-      read only their own share.
-    - ``preference`` says how large a share this process has asked for, and which partitions it refuses. It is kept even
-      if the process's lease expires and it drops out of the group.
+    - ``known`` is the table of all partitions' owners, as this process last read it. In a large group it may be
+      outdated, because most processes refresh only ``share``.
+    - ``preference`` says how many partitions this process wants relative to the others, and which ones it refuses. It
+      is kept even if the process's lease expires and it drops out of the group.
     - ``preference_is_missing`` is true if the server's latest table does not contain that preference.
     """
 
@@ -72,7 +80,8 @@ class PartitionObserver:
         self.transfers = TransferTracker(session, group.name)
         self.preference = Preference("")
         self.preference_is_missing = False
-        # `_preference_epoch` is the version number of the server's data from which `preference` was last copied.
+        # `preference` is copied from the table of partition owners on the server. Remember which version of the table
+        # it came from, so that an older version never overwrites it.
         self._preference_epoch = 0
         self._session = session
         self._group = group
@@ -84,21 +93,21 @@ class PartitionObserver:
         # The number of processes in the group, and how many of them joined before this process.
         self._members, self._rank = 0, 0
         self._listed_at = -NEVER_S
-        # `_list_at` is when to fetch the group's member list again. `_read_at` is when to read the owners of the
-        # partitions again. A notification from the server can cause either to happen earlier.
+        # This process polls the server for two things. It next fetches the list of processes at `_list_at`, and the
+        # table of partition owners at `_read_at`. A notification can make either happen earlier.
         self._list_at, self._read_at = 0.0, 0.0
         # The server sends a notification whenever the group's members may have changed. `_signalled_at` is when the
         # oldest unhandled one arrived.
         self._signalled_at = NEVER_S
-        # Normally another member reassigns the partitions when a process joins or leaves. If that has not happened by
-        # this time, this member fetches the list of members itself.
+        # When a process joins or leaves, another member normally reassigns the partitions. If none has done so by
+        # `_backup_at`, this process fetches the member list so that it can reassign them itself.
         self._backup_at = NEVER_S
         # Processes often join in bursts. So after one joins, the partitions are not reassigned
         # until the time `_quiet_at`.
         self._quiet_at = 0.0
         self._not_before = 0.0  # The partitions must not be reassigned before this time.
-        # Since when the partitions have needed reassigning because a process joined or left. It is infinity
-        # (`NEVER_S`) while they do not.
+        # The time at which the assignment of partitions became outdated, because a process joined or left. The value is
+        # infinity (`NEVER_S`) while the assignment is up to date.
         self._outdated_since = NEVER_S
         self._noticed = 0.0
         # Whether all processes that were assigned partitions have left, or none was assigned any yet.
@@ -109,7 +118,8 @@ class PartitionObserver:
 
     @property
     def look_at(self) -> float:
-        """The time of the next poll, which asks the server who is in the group or who owns which partition.
+        """The time at which to poll the server next, for either the group's member list or
+        the owners of the partitions.
 
         A notification from the server can bring this time forward.
         """
@@ -120,10 +130,11 @@ class PartitionObserver:
         self._list_at = self._read_at = 0.0
 
     def on_signal(self, address: str) -> None:
-        """Schedule a read from the server after a notification that something at ``address`` has changed.
+        """Handle a change notification from the server, by scheduling a read of the data that has changed.
 
-        If ``address`` is the lock that is held while partitions are reassigned, read the new owners. Otherwise a
-        process has joined or left the group, so read the member list.
+        ``address`` says what the notification is about. If it names the lock that guards the
+        reassignment of partitions, read who owns each partition now. Otherwise a process has joined or
+        left the group, so read the member list.
         """
         now = self._session.runtime.now()
         if address == self._lock.address:
@@ -134,10 +145,9 @@ class PartitionObserver:
         self._backup_at = min(self._backup_at, max(now + delay_s, self._listed_at + intervals.pause_s(self._members)))
 
     async def look(self) -> None:
-        """Refresh this process's cached data from the server: the group's member list, the owners
-        of the partitions, or both.
+        """Poll the server to learn which processes share the workload, and which process owns each partition.
 
-        Only data that is due for a refresh is read.
+        Each of the two has its own polling schedule, and is read only when its time has come.
         """
         session, now = self._session, self._session.runtime.now()
         if not self._watching:
@@ -218,7 +228,7 @@ class PartitionObserver:
         is_new = assignment.epoch != self._epoch
         self._note_read(assignment.epoch, len(members))
         if is_new and self._rank >= intervals.SENIORS and any(worker.id == self.member_id for worker in members):
-            # The new partition assignment contains the member list that its author has just read, so use that list
+            # The process that made this assignment of partitions stored a fresh member list in it. Use that list
             # instead of querying the server again.
             self._set_members(members)
             self._note_answered()
@@ -252,8 +262,9 @@ class PartitionObserver:
             return
         self.share = found.partitions
         if found.rank == found.members:
-            # Ranks run from 0 to `members - 1`, so this value means that the stored assignment does not list this
-            # process yet. Handle that like a change of members, so that the partitions are reassigned.
+            # `rank` is this process's position among the members, counted from 0. A position past the end means that
+            # the stored assignment does not list this process yet. Treat that as a change of members, so that the
+            # partitions are reassigned.
             self.on_signal(self._group.address)
             return
         self._members, self._rank, self._outdated_since = found.members, found.rank, NEVER_S

@@ -16,7 +16,9 @@ from .membership import Membership, check_weight
 from .worker import Preference
 
 RELEASED_S = 60.0
-"""For how long a member does not get a partition again whose lease its user has released."""
+"""After the application releases a partition's lease, that partition is not assigned to the same
+process for this many seconds.
+"""
 
 
 class PreferenceWriter:
@@ -43,16 +45,18 @@ class PreferenceWriter:
 
     @property
     def due_at(self) -> float:
-        """The next time at which this process must tell the server again which partitions it is willing to own.
+        """The next time at which this process must tell the server which partitions it is willing to own.
 
-        This is immediately if the server has lost that information. Otherwise it is when the next temporary
-        refusal of a partition expires.
+        That is right now if the server has lost this information. Otherwise it depends on partitions that the process
+        has declined for a limited time: an update is due when the first such time runs out.
         """
         return 0.0 if self._assigner.preference_is_missing else min(list(self._accept_at.values()), default=NEVER_S)
 
     async def decline(self, partition: int, for_s: float | None, why: str) -> None:
-        """Ask that ``partition`` not be assigned to this process for ``for_s`` seconds. If ``for_s`` is None, this
-        lasts for as long as the process stays in the group.
+        """Record on the server that ``partition`` must not be assigned to this process for ``for_s`` seconds.
+
+        If ``for_s`` is None, this lasts until the process stops sharing the workload. ``why`` is a reason to show in
+        the history of reassignments.
         """
         if for_s is not None and not 0 < for_s < NEVER_S:
             raise Misuse(
@@ -67,16 +71,17 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.declining(partition), reason)
         finally:
             self._declining.discard(partition)
-            # `_accept_at` says when this process will be willing to own the partition again. With a very short `for_s`,
-            # that timer may have fired and been removed during the write above. Put it back, or the process would
+            # `_accept_at` says when to stop refusing the partition. If that time came during the write
+            # above, `accept_due` may already have deleted the entry. Put it back, or this process would
             # refuse the partition for ever.
             self._accept_at.setdefault(partition, accept_at)
 
     async def decline_released(self, partition: int) -> None:
-        """Keep ``partition`` away from this process for a while, because the application has
-        released the partition's lease.
+        """Decline ``partition`` for `RELEASED_S` seconds, because the application has released
+        its lease on that partition.
 
-        Do nothing if the application has already refused the partition by calling `decline`.
+        Otherwise this process would get the partition straight back. Do nothing if the application has already
+        declined the partition itself.
         """
         if partition not in self._declining and partition not in self._assigner.preference.declined:
             await self.decline(partition, RELEASED_S, "its lease was released")
@@ -96,22 +101,25 @@ class PreferenceWriter:
         assigner, member_id = self._assigner, self._membership.id
         has_new_id = not assigner.preference.is_empty and assigner.preference.member != member_id
         if has_new_id or assigner.preference_is_missing:
-            await self._write(lambda preference: preference, "keeps its weight and the partitions that it declined")
-            # Mark the preferences as stored, even if the server's data still lacks them. That happens if another
-            # process has the same name as this one, and we must not repeat the write endlessly.
+            await self._write(
+                lambda preference: preference, "still has the same weight, and still declines the same partitions"
+            )
+            # Treat this process's weight and declined partitions as saved, even if the write did not store
+            # them. A process is left out of the stored assignment if another one has the same name.
+            # Retrying would then never end.
             assigner.preference, assigner.preference_is_missing = assigner.preference._replace(member=member_id), False
             assigner.invalidate()
 
     async def accept_due(self) -> None:
-        """Accept partitions again that this process had refused for a limited time, once that time has passed."""
+        """Let this process be given partitions again after a temporary `decline` has run out."""
         now = self._session.runtime.now()
         if due := [partition for partition, at in list(self._accept_at.items()) if at <= now]:
             why = f"accepts partition {', '.join(map(str, due))} again"
             await self._write(lambda preference: preference.accepting(due), why)
             for partition in due:
                 if self._accept_at[partition] <= now:
-                    # Check the expiry time again before deleting it. During the write above, the application may have
-                    # refused this partition again and set a later time.
+                    # The refusal of this partition has run out, so delete its end time. The `if` is needed because the
+                    # application may have declined the partition again during the write above.
                     del self._accept_at[partition]
 
     async def _write(self, change: Callable[[Preference], Preference], what: str) -> None:
@@ -124,8 +132,8 @@ class PreferenceWriter:
         member_id, name = self._membership.id, self._membership.worker
         if not member_id:
             raise LeaseLost(
-                f"this process is no longer a member of the partition set {self._turnstile.name}, so it "
-                "cannot change which partitions it gets"
+                "this process is no longer a member of the group that shares "
+                f"partitions({self._turnstile.name!r}), so it cannot change which partitions it gets"
             )
         why = f"{self._session.owner if name == member_id else name} {what}"
         last = self._assigner.preference._replace(member=member_id)

@@ -30,16 +30,21 @@ log = get_logger("holdfast.partitions")
 L = TypeVar("L", bound=LeaseBase)
 
 ENTER_BATCH = 256
-"""How many partitions a member tries to get in one call. Before the next call it reads the assignment again."""
+"""The maximum number of partition locks that a process requests from the server at once. Between batches, it checks
+again which partitions are assigned to it.
+"""
 
 REVOKE_TIMEOUT_S = 30.0
-"""How long a member waits for its user to finish with a revoked partition. Then the partition is handed over all the
-same, and checkpoints that the user still saves are refused."""
+"""How many seconds the application gets to stop working on a partition that this process must give up.
+
+After that, the partition goes to its next owner anyway. The application can then no longer save its progress
+(checkpoints) for that partition.
+"""
 
 
 class ShareBase(Generic[L]):
-    """The part of a workload that one process owns. The workload is split into numbered partitions,
-    which several processes share.
+    """The manager of the partitions that one process owns. A partition is a numbered piece of a workload that several
+    processes divide among themselves.
 
     A background loop acquires and releases partitions, so that the process owns those that are assigned to it.
     """
@@ -135,8 +140,8 @@ class ShareBase(Generic[L]):
     def _refuse_stopped(self) -> None:
         if self._stopping:
             raise LeaseLost(
-                f"this process is no longer a member of the partition set {self._turnstile.name}; call join() "
-                "to get partitions again"
+                "this process is no longer a member of the group that shares "
+                f"partitions({self._turnstile.name!r}); call join() to get partitions again"
             )
 
     async def wait_change(self, until: float) -> bool:
@@ -277,8 +282,8 @@ class ShareBase(Generic[L]):
         state = State.ADMITTED
         is_late = self._session.runtime.now() + self._ttl_s / 3 >= claim_state.deadline
         # This process owns a partition once it holds the partition's lock. A "lock granted" notification normally
-        # proves that. But the lease may be about to expire, or a resent request may have replaced it. In those cases,
-        # ask the server by renewing the lease.
+        # proves that. But the notification may be outdated if the lease is about to expire, or if our lock request had
+        # to be resent. When in doubt, ask the server by renewing the lease.
         if signal.kind != model.ADMITTED or is_late or claim_state.unknown:
             try:
                 state = (await self._session.renew_one(claim_state)).state
@@ -341,9 +346,8 @@ class ShareBase(Generic[L]):
         for held in self._held.values():
             if now >= held.release_by and held not in going:
                 log.error(
-                    "partition %d of %s is handed over to its next owner although the application has not "
-                    "finished with it within %g s; from now on, this process cannot save checkpoints for the "
-                    "partition",
+                    "partition %d of %s is handed over to its next owner: the application has not finished "
+                    "with it within %g s, and can no longer save checkpoints for it",
                     held.partition,
                     self._turnstile.name,
                     self._revoke_timeout_s,

@@ -1,13 +1,13 @@
-"""Splits the assignment of partitions to processes into parts, so that a process can read only its own share. No I/O.
+"""Stores the assignment of partitions in small pieces, so that a process can read just its own partitions. No I/O.
 
-The whole assignment is stored on the server as one value. If every process read it after every change, the cost would
-grow with the square of the number of processes. So the same record also has small key-value entries, each with the
-shares of a few processes.
+The server has one record that says which process owns each partition. If every process read all of it after every
+change, the cost would grow with the square of the number of processes. So the record also has small key-value entries.
+Each entry lists the partitions of a few processes.
 
-Processes that run an earlier release update only the whole value, and leave the entries outdated. To detect that,
-the entry `HEAD` stores the version that the record had just before the entries were written. Writing them raises
-the version by one. Any later version means that they may be outdated: both opening the record for writing and
-writing it raise the version.
+Older releases of holdfast update the record but not these entries, so the entries can be outdated. Readers detect that
+from the record's version number. It rises by one whenever the record is written or opened for writing. The entry `HEAD`
+holds the version from just before the entries were written. For example, if `HEAD` says 7, the entries are valid at
+version 8, but may be outdated from version 9 on.
 """
 
 from __future__ import annotations
@@ -23,11 +23,17 @@ from .worker import NOBODY
 HEAD = "head"
 
 PARTS = 64
-"""The number of entries with shares. A hash of a member's id says which entry has its share."""
+"""The number of buckets into which the stored assignment of partitions is split. A hash of a process's id selects the
+bucket that lists its partitions.
+"""
 
 
 class StoredShare(NamedTuple):
-    """The partitions that one process should own, and how many other processes joined its group before it."""
+    """What one process reads from the server instead of the whole assignment of partitions.
+
+    It contains the partitions that the process should own. It also gives the process's position in the order of
+    joining, which decides how soon it steps in to reassign partitions.
+    """
 
     # `members` is the number of processes that share the partitions. `rank` is the position of this process among them
     # in order of joining, starting at 0. If the assignment does not include this process yet, `rank` equals `members`.
@@ -63,10 +69,10 @@ def keys_of(member_id: str) -> list[str]:
 
 
 def share_in(snapshot: CellSnapshot, member_id: str) -> StoredShare | None:
-    """Return the share of partitions that is assigned to the process ``member_id``.
+    """Return the partitions that are assigned to the process ``member_id``, as a `StoredShare`.
 
-    ``snapshot`` is the result of reading only that process's part of the assignment from the server. Return None if the
-    part is missing or outdated. The caller must then read the whole assignment.
+    ``snapshot`` is the server's reply to a read of the keys ``keys_of(member_id)``. Return None if those entries are
+    missing or outdated. The caller must then read the assignment for all processes instead.
     """
     about, part = (snapshot.entries.get(key) for key in keys_of(member_id))
     if about is None or part is None:

@@ -19,14 +19,22 @@ from .assignment import Assignment
 from .membership import partition_turnstile
 
 FIRST_S, LONGEST_S = 0.05, 60.0
-"""How long after an assignment its partitions are first checked, and for how long the checks go on."""
+"""The timing of the checks on whether reassigned partitions have reached their new owner processes.
+
+The first check comes ``FIRST_S`` seconds after the reassignment. The checks stop after ``LONGEST_S`` seconds.
+"""
 
 CHECK_BATCH = 32
-"""How many partitions are checked in one call. More are checked only once all of these have their new owners."""
+"""How many reassigned partitions to look up on the server at once, to see whether their new owners have acquired them.
+
+The next batch is looked up only after every partition in the current batch has been acquired.
+"""
 
 
 class TransferTracker:
-    """A tracker that follows a reassignment of partitions until each moved partition is held by its new owner."""
+    """A stopwatch for moving a workload's partitions between processes. It runs until every reassigned
+    partition is held by its new owner.
+    """
 
     def __init__(self, session: Session, name: str) -> None:
         self.check_at = NEVER_S
@@ -40,16 +48,16 @@ class TransferTracker:
     def follow(self, opening: CellOpening, assignment: Assignment, moved: Sequence[int], has_shares: bool) -> None:
         """Start measuring how long the partitions in ``moved`` take to reach their new owner processes.
 
-        ``assignment`` says which process should own each partition. ``opening`` is a handle for writing the assignment
-        to the server, and is used later to record the result. ``has_shares`` says whether the server also stores a
-        separate list of partitions for each process.
+        ``assignment`` says which process should own each partition. When the last partition arrives, the time is added
+        to the assignment's history on the server. ``opening`` grants write access for that update. ``has_shares`` is
+        true if the server also stores a separate list of partitions for each process.
         """
         self._made, self._moving, self._has_shares = (opening, assignment), set(moved), has_shares
         self._since = self._session.runtime.now()
         self.check_at = self._since + FIRST_S
 
     def forget(self) -> None:
-        """Stop checking whether the reassigned partitions have reached their new owner processes."""
+        """Stop the current measurement of how long reassigned partitions take to reach their new owner processes."""
         self.check_at = NEVER_S
 
     def arrived(self, partition: int) -> None:
@@ -74,8 +82,8 @@ class TransferTracker:
         step = ChangeStep("every partition is with its owner", self._session.runtime.wall())
         updated = assignment.with_history([*rest, last._replace(steps=(*last.steps, step))])
         with contextlib.suppress(StaleToken):
-            # This write needs no lock. If another process has meanwhile stored a newer assignment of partitions, the
-            # write fails with `StaleToken` instead of overwriting it.
+            # We no longer hold the lock, but `opening` still carries its fencing token. If another process has stored a
+            # newer assignment since, this write fails with `StaleToken` instead of overwriting it.
             changes = [stored_shares.head(updated, opening.version + 1)] if self._has_shares else []
             await cells.put(self._session, opening, updated.dump(), changes)
 

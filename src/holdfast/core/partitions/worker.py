@@ -15,11 +15,12 @@ NOBODY = 0xFFFF
 class Worker(NamedTuple):
     """One process in a group that splits its work into numbered partitions, and assigns each to one process."""
 
-    # The lasting name of the process. It stays the same when the process leaves the group and rejoins.
+    # A stable name that identifies the process, even after it leaves the group and rejoins.
     name: str
-    # The id of its current membership. It is new for each join, and empty while the process is away.
+    # An id that is new each time the process joins the group. It is empty if the process has left, but its partitions
+    # are still reserved for it.
     id: str
-    # A label for the process, shown to people in status output.
+    # A label for this worker in status output, such as its host name and process id.
     owner: str = ""
     weight: int = 1
     zone: str = ""
@@ -28,7 +29,9 @@ class Worker(NamedTuple):
 
     @property
     def called(self) -> str:
-        """The name to show for this process: the name that the user gave it, or else its automatic label, ``owner``."""
+        """The name to show for this process: the name that the user chose, or else ``owner``,
+        which is usually "host:pid".
+        """
         return self.owner if self.name == self.id else self.name
 
 
@@ -46,7 +49,9 @@ class Preference(NamedTuple):
 
     @property
     def is_empty(self) -> bool:
-        """Whether no preference is set: the process has not requested a weight, and has not declined any partition."""
+        """Whether this preference asks for nothing: it neither sets the size of the process's share
+        nor refuses any partition.
+        """
         return self.weight is None and not self.declined
 
     def declining(self, partition: int) -> Preference:

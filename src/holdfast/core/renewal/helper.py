@@ -19,7 +19,8 @@ class RenewalHelper(Protocol):
 
     def add(self, claim_state: ClaimState) -> None:
         """Have the helper process, which renews leases even while this process is stuck, start renewing this lease."""
-        # From now on, the helper's renewals count towards the expiry time that `claim_state.helper_deadline()` reports.
+        # After this call, `claim_state.helper_deadline()` gives the lease's expiry time as
+        # extended by the helper process.
 
     def update(self, claim_state: ClaimState) -> None:
         """Tell the helper process, which renews leases when the client is stuck, that the client has just
@@ -27,9 +28,9 @@ class RenewalHelper(Protocol):
         """
 
     def drop(self, claim_state: ClaimState) -> None:
-        """Tell the helper process to stop renewing the lease ``claim_state``.
+        """Tell the helper process that renews this client's leases to stop renewing the lease ``claim_state``.
 
-        Call this when the lease has ended, or when this client has detached it to hand it over.
+        Call this when the lease has ended, or when another process is to take it over.
         """
 
     def beat(self) -> None:
@@ -45,7 +46,7 @@ class RenewalHelper(Protocol):
     def has_ended(self, *, kill: bool) -> bool:
         """Return whether the helper process that renews leases has already exited.
 
-        If it is still running, return False, and also kill it if ``kill`` is true.
+        With ``kill=True``, also kill the process if it is still running. The result is still False in that case.
         """
         ...
 

@@ -11,14 +11,18 @@ from ...messages import get_logger
 log = get_logger("holdfast.renewer")
 
 EVERY_S = 1.0
-"""The shortest time between two groups of log lines. The first warning is logged at once."""
+"""Warnings about leases are buffered, and logged at most once in this many seconds. The first
+warning is logged at once.
+"""
 
 NAMED = 3
 """How many locks a log line names. The others are counted."""
 
 REASONS = 3
-"""How many reasons get a log line of their own, for each kind of warning. Locks with further reasons join the first
-line."""
+"""The maximum number of log lines for one kind of warning, such as "renewal failed", each time the buffer is flushed.
+
+Each distinct cause gets its own line. If there are more causes, the remaining locks are listed under the first cause.
+"""
 
 
 class ClaimWarnings:

@@ -12,22 +12,32 @@ from ...model import NEVER_S
 T = TypeVar("T")
 
 AT_ONCE = 250
-"""The most leases in one call. Building the call and reading its replies blocks an event loop for a few
-milliseconds."""
+"""The maximum number of leases to renew in one request.
+
+Building a request of this size and reading its replies already blocks an event loop for a few milliseconds.
+"""
 
 UNANSWERED = 4 * AT_ONCE
-"""The most leases in all calls under way. There are several calls at a time, so that the engine works on one while the
-client reads the replies to another."""
+"""The maximum number of leases in all renewal requests that are still waiting for a reply.
+
+It allows several requests in flight, so that the server can work on one while the client reads the replies to another.
+"""
 
 CALLS = 8
-"""The most calls under way. There are many small ones if replies take longer than the time between two renewals."""
+"""The maximum number of renewal requests in flight.
+
+Without this limit, many small requests would pile up whenever replies take longer than the time between two renewals.
+"""
 
 LEAST_CALL_S = 0.05
 """The shortest timeout of a call that renews leases."""
 
 ALIKE = 1.25
-"""Two leases share a call only if the times until they expire differ by less than this factor. So the timeout of the
-call is about right for each of them."""
+"""The limit on how different two leases may be and still be renewed in one request.
+
+One lease may have at most about this many times as much time left as the other. That way, the
+request's timeout suits both.
+"""
 
 
 @dataclass(eq=False, slots=True)

@@ -16,8 +16,12 @@ from .log_lines import ClaimWarnings
 from .releases import BackgroundReleases
 
 RENEW_SHARE, JITTER = 1 / 3, 0.1
-"""A lease is renewed when a third of its length has passed, one tenth more or less. The exact share is chosen once for
-each client: the leases of one client are renewed together, and those of different clients at different times."""
+"""A lease is renewed once the fraction ``RENEW_SHARE`` of its TTL has passed. ``JITTER`` varies that at random, between
+30 % and about 37 % of the TTL.
+
+Each client picks its fraction once. So one client renews its leases together, but different
+clients renew at different times.
+"""
 
 
 class ClaimRegistry(ABC):
@@ -48,8 +52,10 @@ class ClaimRegistry(ABC):
 
     @abstractmethod
     async def _run(self) -> None:
-        """Run the background loop that renews this client's leases. It also tells the server to release the leases
-        that the client has given up.
+        """Run the background loop that renews this client's leases.
+
+        The loop also sends pending releases, for locks that the client no longer uses but the
+        server may still list as held.
         """
 
     @abstractmethod
@@ -133,14 +139,17 @@ class ClaimRegistry(ABC):
             self.warn("renewal of %s failed, retrying: %s", claim_state.turnstile.address, error)
             claim_state.report("unsure", str(error))
         if claim_state.ends_when_unsure and claim_state.admitted and claim_state.claim.id in self.claim_states:
-            self.lose(claim_state, f"a renewal failed, and the lease was to end in that case: {error}")
+            self.lose(
+                claim_state, f"a renewal failed, and on_unsure='stop' ends the leadership when that happens: {error}"
+            )
             self.release_later(claim_state, self.runtime.now())
 
     def mark_gone(self, claim_state: ClaimState) -> None:
         """Record that a lease has expired or was taken away."""
         claim_state.first_sent = None
         self.lose(
-            claim_state, f"{self.engine.capabilities.engine} no longer knows the claim: it expired or was evicted"
+            claim_state,
+            f"{self.engine.capabilities.engine} no longer has a record of the lease: it expired or was evicted",
         )
 
     # The following methods handle the end of a lease.

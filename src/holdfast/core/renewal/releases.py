@@ -20,8 +20,9 @@ AT_ONCE = 256
 """The most leases that one call releases."""
 
 CLOSE_S = 1.0
-"""How long a client that is being closed tries to release its leases while nothing succeeds. Leases that are left
-expire."""
+"""When a client closes, it gives up releasing its leases after this many seconds without a successful release. The
+remaining leases then expire by themselves.
+"""
 
 
 class BackgroundReleases:
@@ -104,8 +105,8 @@ class BackgroundReleases:
         while self.claims and self._runtime.now() < until:
             with contextlib.suppress(IndexError):
                 while True:
-                    # The client is closing, so the background loop will not release the leases in its queue. Clear
-                    # their in-progress flag, so that the code below releases them.
+                    # These leases were queued for the background loop to release, but that loop is shutting down. Clear
+                    # `under_way`, or the code below would skip them as already being handled.
                     self._due.popleft().under_way = ""
             now = self._runtime.now()
             due = [

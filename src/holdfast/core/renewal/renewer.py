@@ -1,6 +1,6 @@
-"""A client's background loop, which renews the leases of locks that the client holds or waits for.
+"""A client's background loop, which renews its leases. A held lock has a lease, and so does a place in a lock's queue.
 
-It also tells the server to release the locks that the client has given up.
+The loop also sends pending releases, for locks that the client no longer uses but the server may still list as held.
 """
 
 from __future__ import annotations
@@ -118,7 +118,9 @@ class Renewer(ClaimRegistry):
         elif claim_state.is_over(now):
             self.lose(claim_state, "no renewal succeeded in time")
         elif now >= claim_state.hold_until:
-            self.lose(claim_state, f"it was held for longer than max_hold_s={claim_state.max_hold_s}")
+            self.lose(
+                claim_state, f"the lock was held for longer than its option max_hold_s={claim_state.max_hold_s} allows"
+            )
             self.release_later(claim_state, now)
         elif (
             now >= claim_state.release_at
@@ -171,8 +173,9 @@ class Renewer(ClaimRegistry):
         every renewal was answered.
         """
         for claim_state in due:
-            # This renewal could reach the server after a release of the same lease, and revive the lease. While
-            # `renewing` is set, a release therefore also tells the server to reject late requests for that lease.
+            # If the lease is released while this renewal is in flight, the renewal could arrive last and
+            # revive it. Setting `renewing` prevents that: the release then tells the server to reject
+            # late requests for this lease.
             claim_state.renewing = True
         try:
             left = [claim_state for claim_state in due if claim_state.claim.id in self.claim_states]
@@ -236,9 +239,9 @@ class Renewer(ClaimRegistry):
         refuses to acquire more locks.
         """
         return (
-            f"renewals are late: this client has {len(self.claim_states):,} leases and queued claims on "
-            f"{self.engine.capabilities.engine}, and takes no more until they are renewed in time again; hold fewer, "
-            "or give them a longer ttl_s"
+            f"renewals are late: this client holds or waits for {len(self.claim_states):,} locks on "
+            f"{self.engine.capabilities.engine}, and takes no more until it has caught up; hold fewer, or "
+            "give them a longer ttl_s"
         )
 
     # The following methods release leases whose objects were garbage-collected while the lock was still held.
@@ -246,8 +249,9 @@ class Renewer(ClaimRegistry):
     def orphan(self, claim_state: ClaimState | None, leave: Callable[[], object] | None = None) -> None:
         """Release a lease in the background, because the application's lease object was garbage-collected.
 
-        Some locks keep their lease between uses, and pass a callback ``leave`` that ends the current use. The lease is
-        then released only if the callback returns it. A result of None means that nothing is left to release.
+        ``leave`` is given for a sticky lock, whose lease the client can keep for later acquisitions. It is a callback
+        that ends the abandoned acquisition. If it returns None, nothing has to be released on the server. Otherwise the
+        lease is released as usual.
         """
         self._orphans.append((claim_state, leave))
         self._mailbox.post(Signal(model.NUDGE))
@@ -267,12 +271,17 @@ class Renewer(ClaimRegistry):
             return
         others = f", nor were those on {some_of(addresses[1:])}" if len(addresses) > 1 else ""
         try:
-            warnings.warn(f"a lease on {addresses[0]} was never released{others}", ResourceWarning, stacklevel=2)
+            warnings.warn(
+                f"a lease on {addresses[0]} was never released{others}; holdfast releases such leases when they "
+                "are garbage-collected",
+                ResourceWarning,
+                stacklevel=2,
+            )
         except ResourceWarning:
             # The application may turn warnings into errors, and that must not stop the loop that renews leases.
             log.exception(
-                "the program discarded a lease without releasing it, so holdfast releases it now; the traceback "
-                "names the lock"
+                "a lease was garbage-collected without being released, so holdfast releases it now; the "
+                "ResourceWarning below names the lock"
             )
 
     def _release_orphan(self, claim_state: ClaimState) -> bool:

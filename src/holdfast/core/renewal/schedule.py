@@ -10,7 +10,9 @@ from ...model import NEVER_S
 from ..claim_state import ClaimState
 
 AT_ONCE = 500
-"""How many leases are handled without a pause. This blocks an event loop for about a millisecond."""
+"""The maximum number of leases to take from the renewal schedule before letting other tasks run. That many block an
+event loop for about a millisecond.
+"""
 
 
 class RenewalSchedule:
@@ -59,9 +61,9 @@ class RenewalSchedule:
         heapq.heappush(self._heap, (at, next(self._numbers), claim_states))
 
     def take(self, now: float) -> list[ClaimState]:
-        """Remove the leases from the schedule that have to be renewed or released now, and return them."""
-        # The size of the result is limited, so some due leases may be left for the next call. If only a few are due,
-        # leases that are due soon are included, so that one request renews them all.
+        """Return the leases that must be renewed or released now, and remove them from the schedule."""
+        # Stop after about `AT_ONCE` leases, and leave the rest for the next call. If there is room, also take leases
+        # that will need renewing shortly, so that one request renews them all.
         taken: list[ClaimState] = []
         not_yet: list[tuple[float, list[ClaimState]]] = []
         early_s, checked = 0.0, 0

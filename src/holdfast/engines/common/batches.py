@@ -12,7 +12,9 @@ from collections.abc import Hashable, Iterator, Sequence
 from ...model import Claim, Turnstile
 
 CLAIMS_AT_ONCE = 1000
-"""How many claims of one queue are renewed together. Handling a larger reply would block an event loop too long."""
+"""The maximum number of leases on one lock that are renewed together. Handling a larger reply would
+block an event loop too long.
+"""
 
 
 def by_turnstile(items: Sequence[tuple[Turnstile, Claim]], most: int) -> Iterator[list[tuple[Turnstile, Claim]]]:

@@ -28,7 +28,7 @@ class CellPut(NamedTuple):
     """The decision on a request to write a lock-protected value: what to reply, and what the backend must now store."""
 
     reply: CellReply
-    # The new value with its version and fencing token, or None if there is nothing to store.
+    # The protected value after the write, with its version and fencing token. None if there is nothing to store.
     head: CellHead | None = None
     # The extra key-value entries to store alongside the value. None deletes an entry.
     entries: Mapping[str, bytes | None] = {}
@@ -67,9 +67,12 @@ def put(
     """Decide whether to accept a write to a lock-protected value. Return the reply for the writer,
     and the new state to store.
 
-    ``head`` is the current state. ``fence`` contains the writer's fencing token, and ``version`` is the version that
-    the writer expects. The write is refused if either differs from the one in ``head``. A retry with the same ``op_id``
-    gets the earlier reply again.
+    ``head`` is the stored value with its metadata, and ``entries`` are the extra key-value pairs stored with it. The
+    writer wants to store ``value``, unless that is None, and to apply ``changes`` to the pairs.
+
+    A lock's holder registers its fencing token in ``head`` before it writes. So the write is refused unless
+    ``fence``, which has the writer's token, and ``version`` both equal those in ``head``. A retry with the same
+    ``op_id`` gets the earlier reply again.
     """
     if head is None:
         return CellPut(CellReply(False))
@@ -91,11 +94,12 @@ def put(
 
 
 def read(head: CellHead, entries: Mapping[str, bytes], keys: Sequence[str] | None, with_value: bool) -> CellSnapshot:
-    """Build the result of reading a cell, which is a stored object with one main value and any
-    number of key-value entries.
+    """Build the reply to a client that reads a stored value.
 
-    ``head`` holds the main value and its version, and ``entries`` holds all entries. The result includes the entries
-    named in ``keys`` (all if None), and the main value only if ``with_value`` is true.
+    ``head`` holds the value and its version. The value is left out unless ``with_value`` is true.
+
+    ``entries`` are extra key-value pairs that are stored with the value. ``keys`` selects which of them to
+    include; None selects all.
     """
     wanted = dict(entries) if keys is None else {key: entries[key] for key in keys if key in entries}
     return CellSnapshot(head.value if with_value else None, head.version, head.fence.token, head.fence.claim, wanted)

@@ -19,7 +19,7 @@ IDLE_S = 1.0
 
 
 class PooledConnection(Protocol):
-    """A connection to a server that one thread uses at a time."""
+    """A server connection that can be kept in a pool. Only one thread uses the connection at a time."""
 
     closed: bool
     idle_since: float
@@ -53,7 +53,9 @@ class ConnectionPool(Generic[C]):
         self._server = server
         self._refresh = refresh
         self.idle: deque[C] = deque()
-        """The open connections that nobody uses, the latest last. `take` and `give_back` check them, too."""
+        """The open connections that are not in use. The most recently returned one is at the end. Code that bypasses
+        `take` and `give_back` skips their checks, such as whether a connection still works.
+        """
         self._open: set[C] = set()
         self._connecting = 0
         self._waiting: deque[ThreadQueue[C | None]] = deque()
@@ -66,10 +68,11 @@ class ConnectionPool(Generic[C]):
         return iter(list(self._open))
 
     def take(self, timeout_s: float, *, waits: bool = True, connect_s: float = math.inf) -> C:
-        """Take an idle connection from the pool, or open a new one.
+        """Take an idle connection from the pool, or open a new one. If the pool is full and all connections are
+        in use, wait for a free one.
 
-        If the pool is full and all connections are in use, wait for a free one. If ``waits`` is false, open an extra
-        connection instead. ``connect_s`` is the time limit for opening a connection.
+        There are two keyword options. ``waits=False`` opens an extra connection instead of waiting. ``connect_s``
+        limits the seconds for opening a connection.
 
         Raises `NoFreeConnection` after ``timeout_s`` seconds, and `Misuse` if the pool is closed.
         """
@@ -141,7 +144,9 @@ class ConnectionPool(Generic[C]):
         self.discard_idle()
 
     def _check(self, connection: C, timeout_s: float) -> C | None:
-        """Return the connection if it still works, else a new one in its place, or None if neither is possible."""
+        """Test an idle connection, and return it if it still works. Otherwise discard it, and return a replacement,
+        or None if none was opened.
+        """
         usable: C | None
         try:
             if self._refresh is not None:

@@ -37,14 +37,18 @@ class NodeFacts:
 
     where: str
     says: Mapping[str, str] = field(default_factory=dict[str, str])
-    """Settings and figures, by the server's own names for them."""
+    """The settings and statistics that the server reported. The keys are the server's own
+    names, such as "maxmemory".
+    """
     unread: Mapping[str, str] = field(default_factory=dict[str, str])
     """Settings that could not be read, and why."""
     clock: ClockOffset | None = None
     trips_s: Sequence[float] = ()
     """How long each measured round trip took."""
     pairs_s: Sequence[float] = ()
-    """How long each measured pair of calls took. The calls are as large as those for a free lock, but only read."""
+    """Timings, in seconds, that estimate how long it takes to acquire and release a free lock. Each is measured with
+    two read-only calls of about the same size as the real ones.
+    """
     trouble: str = ""
     """Why the server could not be reached, if it could not."""
 
@@ -68,15 +72,21 @@ class EngineFacts:
     engine: str
     nodes: Sequence[NodeFacts]
     says: Mapping[str, str] = field(default_factory=dict[str, str])
-    """Settings that do not belong to a single server."""
+    """What the servers report about the deployment as a whole, such as the size of a cluster. Maps the name of
+    each setting to its value.
+    """
     unread: Mapping[str, str] = field(default_factory=dict[str, str])
-    """Such settings that could not be read, and why."""
+    """The deployment-wide settings that could not be read. Maps the name of each setting to the reason."""
     ttl_s: float | None = None
-    """The length of all leases, if the client sets one length for all."""
+    """The lease duration in seconds, on backends where all leases of a client must have the
+    same duration. Otherwise None.
+    """
     least_ttl_s: float = 0.0
     most_ttl_s: float | None = None
     access: ServerAccess | None = None
-    """None if the servers are not reached over a network, but through a file or a Unix socket."""
+    """The servers' hosts, and how secure the network connection to them is. None if a file or a Unix socket is
+    used instead of a network.
+    """
 
 
 def read_facts(engine: Engine, *, timeout_s: float, measure_s: float) -> EngineFacts:

@@ -19,7 +19,7 @@ R = TypeVar("R")
 Operation = Generator[Sequence[Any], list[Any], Any]
 
 AT_ONCE = 100
-"""How many operations send their requests together."""
+"""The maximum number of backend operations in one batch. The requests of a batch are sent to the server together."""
 
 
 def run(operation: Generator[Q, R, T], exchange: Callable[[Q], R]) -> T:

@@ -18,9 +18,9 @@ from ...model import NEVER_S, Claim, ClaimStatus, ClaimView, Listed, Signal, Sna
 
 
 class QueueTime(NamedTuple):
-    """The current time, as needed for one update of a lock's queue.
+    """The clock readings for one update of a lock's queue.
 
-    It is used to expire old leases, start new ones and generate fencing tokens.
+    They decide which leases have expired and when new ones start. New fencing tokens are also based on a timestamp.
     """
 
     # Leases that ended by this time count as expired. If the current time is uncertain, this is its earliest estimate.
@@ -47,7 +47,11 @@ class QueueEntry(NamedTuple):
     wanted: bool = False
     renewals: int = 0
     first_seen: tuple[tuple[str, float], ...] = ()
-    """For stores without a clock: when each machine first saw this lease as it is. See `document.timing`."""
+    """Pairs of a machine's id and the time at which that machine first saw the latest renewal of this lease.
+
+    If the database cannot report the time, each machine counts the lease's duration from that
+    moment. See `document.timing`.
+    """
 
 
 class Tombstone(NamedTuple):
@@ -144,11 +148,9 @@ class QueueChange:
     def leave(self, claim_id: str, tombstone: bool, tombstone_s: float = TOMBSTONE_S) -> bool:
         """Remove a client's entry from the queue of a lock, and return whether the entry was there.
 
-        With ``tombstone``, or if there is no such entry, remember the removal so that a delayed request
-        cannot add the entry again.
+        If ``tombstone`` is true, or the entry was not there, also keep a record of the removal. That record stops a
+        delayed request from adding the entry again. It is kept for ``tombstone_s`` seconds; with 0, none is kept.
         """
-        # The record of the removal is called a tombstone. It is kept for `tombstone_s` seconds; if
-        # that is 0, none is stored.
         buried, now = self.tombstones.get(claim_id), self._moment.now
         if buried is not None and buried.until > now:
             return buried.existed

@@ -10,9 +10,10 @@ STRICT_RULES = (
     "Key usage keyCertSign invalid",
     "requires at least X509v3",
 )
-"""Words in OpenSSL's messages about certificates that break RFC 5280.
+"""Phrases by which to recognise OpenSSL's errors about certificates that break RFC 5280.
 
-Since version 3.13, Python has OpenSSL check that (VERIFY_X509_STRICT). libpq does not, so PostgreSQL is not concerned.
+Python rejects such certificates since version 3.13 (VERIFY_X509_STRICT). PostgreSQL connections are not affected,
+because libpq accepts them.
 """
 
 

@@ -1,8 +1,10 @@
-"""Sends notifications between clients through a store that can block until a document changes.
+"""Sends notifications between clients by way of the database that stores their locks.
 
-Each client has one stored document as its inbox, called its *bell*, and waits for that document to change. Other
-clients append notifications to the bell, one per line. The first line is an id that is new with each write. The owner
-deletes its bell after reading it.
+Each client has one stored document as its inbox; the code calls it a *bell*. The client makes a database call that
+blocks until its inbox changes. It then reads the inbox and deletes it.
+
+Other clients append notifications to the inbox, one per line. The first line is not a notification, but a
+unique id of the latest write.
 """
 
 from __future__ import annotations
@@ -17,13 +19,16 @@ from .steps import Ask, Steps
 from .store import Document
 
 ATTEMPTS = 3
-"""How often a client tries to write a bell that others write at the same time."""
+"""How many times a client tries to add a notification to another client's inbox. An attempt fails if a third client
+writes to that inbox at the same time.
+"""
 
 
 def ring(ask: Ask, new_id: Callable[[], str], inbox: str, signals: Sequence[Signal]) -> Steps[None]:
-    """Send the notifications ``signals`` to another client, by appending them to a stored document that it watches.
+    """Send the notifications ``signals`` to the client whose id is ``inbox``.
 
-    ``inbox`` is the recipient's id. ``ask`` makes one call to the store. ``new_id`` returns a unique id for each write.
+    They are appended to a document in the database, which the recipient watches. ``ask(method, *args)`` calls a method
+    of that database. ``new_id`` returns a unique id for each write.
 
     Errors are ignored, because a client that misses a notification still polls its locks.
     """

@@ -17,17 +17,23 @@ from .steps import Steps
 from .store import Document
 
 CELLS_KEPT = 64
-"""How many cells a client remembers, the last used ones. To forget one costs a request."""
+"""The maximum number of stored values in a client's cache. The least recently used one is dropped first. Writing a
+value that is not cached takes one extra read.
+"""
 
 CELL_KNOWN_S = 1.0
-"""For how long a client writes a cell without reading it first.
+"""For how many seconds a client relies on its cached copy of a stored value. After that, it reads the
+value again before writing.
 
-If a write is refused, and many others came since the last read, the client cannot rule out that its own is among them.
+A write based on an old copy could end with an unknown outcome. The database keeps only the ids of the last few writes.
+If more have happened, the client cannot tell whether its own was among them.
 """
 
 
 class Cells:
-    """One client's access to "cells": values in a document store that only a lock's holder may write."""
+    """Reads and writes "cells" for one client. A cell is a value in the database that only
+    a lock's holder may write.
+    """
 
     def __init__(self, documents: Documents, namespace: str, clock: Callable[[], float]) -> None:
         self._documents = documents
@@ -38,9 +44,10 @@ class Cells:
     def change(
         self, name: str, decide: Callable[[CellState | None], Outcome[CellState | None, CellReply]], until: float
     ) -> Steps[CellReply]:
-        """Update a cell by compare-and-swap, and return the reply.
+        """Update the stored value ``name`` by compare-and-swap, before the deadline ``until``.
 
-        ``decide`` computes the new state and the reply from the cell's current state. ``until`` is the deadline.
+        ``decide`` is called with the value's current state. It returns the new state, and a `CellReply` that says
+        whether the write is accepted. This method returns that `CellReply`.
         """
         yield from self._documents.prepare(until)
         key = key_of("cell", self._namespace, name)
@@ -66,7 +73,9 @@ class Cells:
         return (yield from self._documents.change(CELL, key, name, known, decide_unless_done, keep, until))
 
     def read(self, name: str, until: float) -> Steps[CellState | None]:
-        """Return the content of a cell, or None if it does not exist."""
+        """Read the stored value ``name`` from the database, or return None if it does not exist.
+        ``until`` is the deadline.
+        """
         yield from self._documents.prepare(until)
         return (yield from self._documents.read(CELL, key_of("cell", self._namespace, name), name, None, until)).state
 

@@ -7,17 +7,21 @@ from __future__ import annotations
 import json
 
 SPARE_S = 86400.0
-"""How much longer than necessary a document is kept. New tokens come from clocks, which may be wrong by less."""
+"""A safety margin, in seconds, that is added before a database may delete an unused record.
+
+Once a lock's record is gone, its next fencing token comes from a clock alone. That token is still higher than the old
+ones, provided that the clock is wrong by less than this margin.
+"""
 
 
 def keep_s(key: str, text: str) -> float | None:
-    """Return for how many seconds after its last write a stored document must be kept, or None
-    if it must be kept forever.
+    """Return how many seconds a database record must be kept after its last write, or None if it must be kept forever.
 
-    ``key`` and ``text`` are the document's key and JSON content. Stores that expire documents by themselves use this.
+    ``key`` is the record's key, and ``text`` is its JSON content. The result is for databases that can delete
+    old records automatically.
     """
-    # Keep a lock's queue for the longest lease TTL in it, plus a margin. Every renewal rewrites the queue, so all its
-    # leases have expired if it goes unwritten for that long.
+    # A lock's queue is rewritten at every lease renewal. So if it has not been written for as long as its longest lease
+    # lasts, all its leases have expired, and it may be deleted.
     if key.startswith(("bell.", "probe.")):
         return SPARE_S
     if not key.startswith("queue."):

@@ -23,10 +23,16 @@ from .store import Document
 T = TypeVar("T")
 
 REST_S = 1.0
-"""After this time, a queue that is still empty may be deleted, if the store has a clock."""
+"""How many seconds a lock's queue must stay empty before it is deleted from the database. This applies to databases
+that can report the time; for others, see `REST_WITHOUT_CLOCK_S`.
+"""
 
 REST_WITHOUT_CLOCK_S = 3600.0
-"""The same for stores without a clock. Later tokens come from the clients' clocks, which may differ by this much."""
+"""How many seconds a lock's queue must stay empty before it is deleted, if the database cannot report the time.
+
+After the deletion, the lock's next fencing token comes from a client's clock. It is still higher than the old tokens if
+the clients' clocks differ by less than this time.
+"""
 
 
 class DocumentClient:
@@ -55,23 +61,23 @@ class DocumentClient:
         marks: bool = False,
         is_urgent: bool = False,
     ) -> Steps[T]:
-        """Update a lock's queue in the document store: apply the function ``operate`` to the queue, save the change,
-        and return what ``operate`` returned.
+        """Apply the function ``operate`` to the queue of the lock ``turnstile``, and save the changed queue in the
+        database. Return what ``operate`` returned. ``until`` is the deadline.
 
-        ``turnstile`` identifies the lock, and ``until`` is the deadline. Set ``is_urgent`` if other clients are
-        waiting for this change.
+        There are three keyword options:
 
-        Pass ``told`` to be notified when this client's lock requests change later. It is a function that takes the
-        result of ``operate``, and returns the current status of each request by id.
-
-        ``marks`` is for stores without a clock. It saves the time at which this machine first saw each lease. A later
-        caller can then treat the lease as expired once a full lease length has passed without a renewal.
+        * ``is_urgent=True`` retries the first few write conflicts without a pause. Use it if other
+        clients wait for the change.
+        * ``told`` is a function that extracts ``{request id: status}`` from the result of ``operate``. This client then
+        monitors those lock requests for changes.
+        * ``marks=True`` also saves when this machine first saw each lease. If the database has no clock, later callers
+        count the lease's duration from that time.
         """
         yield from self._documents.prepare(until)
         key = self._key(turnstile)
 
-        # This method may have to read the store's clock. It then first saves the queue's state in `timed`, to know
-        # later that the clock reading is newer than that state.
+        # A new queue's first fencing token must come from a clock reading that was taken after the queue was stored.
+        # `timed` is the queue as it was just before this method last read the database's clock.
         timed: QueueState | None = None
 
         def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, tuple[T] | None]:
@@ -81,10 +87,9 @@ class DocumentClient:
             reply = operate(change, may_be_done)
             is_first_token = change.last_token and not before.last_token
             if is_first_token and self._documents.has_clock and (state is None or state is not timed):
-                # The first fencing token in a newly stored queue comes from the store's clock. It must exceed
-                # all tokens from before the queue was last deleted. A clock reading is sure to be late enough
-                # only if it is taken after the new queue exists. So store an empty queue now; the caller then
-                # reads the clock and retries.
+                # This would be the first fencing token of a new queue. Tokens are timestamps from the database's clock,
+                # and must always rise. Another client may have used and deleted this queue since we last read that
+                # clock. So store only an empty queue for now. The caller then reads the clock again and retries.
                 return Outcome(before, None)
             if not change.changed and not (marks and self._lacks_marks(before)):
                 return Outcome(state, (reply,))
@@ -106,10 +111,7 @@ class DocumentClient:
             if done is not None:
                 break
             if self._clock() >= until:
-                raise Unavailable(
-                    f"timed out while creating the document that holds the queue of {turnstile.address} in the "
-                    "document store"
-                )
+                raise Unavailable(f"timed out while creating the queue of {turnstile.address} in the database")
             known, reads = self._queues.get(key), False
             timed = None if known is None else known.state
             yield from self._documents.read_clock(until)
@@ -118,8 +120,8 @@ class DocumentClient:
             queue = self._queues.queue(key)
             self.news.add(turnstile, told(reply), queue)
             if self._queues.queue(key) is not queue:
-                # Another thread changed the cached queue in the meantime. Show `news` the current queue, so that it
-                # does not miss a notification for this client.
+                # Another thread changed the cached queue in the meantime. `self.news` turns changes of the queue into
+                # notifications for this client, so pass it the latest queue.
                 self.news.observe(turnstile, self._queues.queue(key))
         return reply
 
@@ -209,7 +211,7 @@ class DocumentClient:
             QUEUE, turnstile.address, found.text, found.version, self._queues.state(key), self._documents.timing
         )
         if before is None or before.version is None or known.writes > before.writes:
-            # Reports can arrive late, so replace the cached queue only if the reported one is newer.
+            # The database's change events can arrive late, so update the cache only if the received queue is newer.
             self._keep_queue(key, turnstile, known._replace(asked_at=now, answered_at=now))
 
     def next_cleanup_at(self) -> float:
@@ -221,7 +223,8 @@ class DocumentClient:
         return self._queues.empty_since() + rest_s
 
     def clear_away(self, until: float) -> Steps[None]:
-        """Delete one empty lock queue from the store: the one that this client has known to be empty for longest.
+        """Delete one empty lock queue from the database. Of the empty queues that this client
+        knows, the oldest is chosen.
 
         The queue is kept if another client has used it in the meantime. ``until`` is the deadline.
         """
@@ -233,9 +236,9 @@ class DocumentClient:
             return
         if any(one.until > moment.now for one in known.state.tombstones.values()):
             return
-        # Fencing tokens are based on timestamps in microseconds. Once the queue is deleted, its next token comes
-        # from the current time alone. Tokens must never decrease, so delete the queue only when every clock shows a
-        # later time than its last token.
+        # Fencing tokens are timestamps in microseconds, and must never decrease. Deleting the queue discards the lock's
+        # last token, so the next one will come from the database's or a client's clock alone. Delete the queue only
+        # when that clock is sure to be past the last token.
         if self._documents.has_clock:
             passed_us = moment.now * 1e6
         else:

@@ -17,19 +17,25 @@ from .timing import Timing
 S = TypeVar("S")
 
 RECENT = 8
-"""How many ids of the last writes a document contains.
+"""Each stored document lists the ids of this many of its latest writes.
 
-By them, a client recognises its own write if the reply was lost."""
+If the reply to a write is lost, the client looks for its id there to learn whether the write succeeded.
+"""
 
 
 OBSERVED_TOMBSTONES = 16
-"""How many of the newest tombstones in a document end without regard to the clocks of other machines.
+"""How many of a lock's newest tombstones are timed safely even if the clients' clocks disagree.
 
-Older ones end at their stored time. Otherwise they would pile up where no client lives long enough to see one end."""
+A tombstone records a release for a while, so that a delayed request cannot take the lock again. If the database has no
+clock, each client times the newest tombstones from when it first saw them. Older ones expire at the time that is stored
+with them. Otherwise tombstones would pile up when all clients are short-lived.
+"""
 
 
 class QueueState(NamedTuple):
-    """The queue of a lock, as it is stored in a document."""
+    """What the database stores for one lock: its queue of holders and waiters, its last fencing token, and
+    records of recent releases.
+    """
 
     queue: ClaimQueue | None
     last_token: int = 0
@@ -57,9 +63,11 @@ class Known(NamedTuple, Generic[S]):
     recent: tuple[str, ...] = ()
     asked_at: float = 0.0
     answered_at: float = 0.0
-    """By this client's clock, the document had this content at some time between `asked_at` and `answered_at`."""
+    """When the database's reply arrived, by this client's clock. The cached copy was current at some moment
+    between `asked_at` and this time.
+    """
     is_own: bool = False
-    """Whether this client wrote the document."""
+    """Whether this cached copy comes from this client's own write, rather than from a read."""
 
     def is_newer_than(self, other: Known[S]) -> bool:
         """Return whether this cached copy of a document is more recent than ``other``, another
@@ -67,9 +75,8 @@ class Known(NamedTuple, Generic[S]):
         """
         overlaps = self.asked_at <= other.answered_at and other.asked_at <= self.answered_at
         if overlaps and self.version is not None and other.version is not None:
-            # The two requests for this document overlapped, so their times do not show which got the newer content.
-            # Compare the document's write counter instead. Otherwise time is the safer guide, because deleting a
-            # document resets its counter.
+            # The requests that fetched the two copies overlapped in time, so only the write counter shows which copy is
+            # newer. The counter is used only in this case, because deleting a document resets it.
             return self.writes > other.writes
         return self.asked_at > other.asked_at
 
@@ -80,28 +87,30 @@ class Format(NamedTuple, Generic[S]):
     """
 
     dump: Callable[[S, Timing], dict[str, Any]]
-    # The first argument of `load` is a document's parsed JSON. The second is the content that this client had cached
-    # for that document before, or None.
+    # `load` takes a document's parsed JSON, the state that was cached before or None, and a `Timing`. It needs the last
+    # two to recognise leases that this client has already seen, and to work out when they expire.
     load: Callable[[dict[str, Any], S | None, Timing], S]
 
 
 def to_text(form: Format[S], name: str, state: S, writes: int, recent: tuple[str, ...], timing: Timing) -> str:
-    """Serialize ``state``, a lock's queue or a lock-protected value, as a JSON document.
+    """Return the JSON text to store in the database for a lock or a value.
 
-    ``form`` has the function that encodes this kind of state. ``name`` is the name of the lock or value. ``writes``
-    counts the writes to the document, and ``recent`` lists the ids of the last few writes. ``timing`` converts this
-    client's clock readings to stored timestamps.
+    ``name`` is the name of the lock or value, and ``state`` is its content. ``form.dump`` encodes the content, and uses
+    ``timing`` to convert local clock readings to timestamps.
+
+    The text also includes ``writes``, the number of writes so far, and ``recent``, the ids of the last few writes.
     """
     fields = {"layout": LAYOUT, "name": name, "writes": writes, "recent": recent[-RECENT:], **form.dump(state, timing)}
     return json.dumps(fields, separators=(",", ":"))
 
 
 def from_text(form: Format[S], name: str, text: str, version: Any, known: S | None, timing: Timing) -> Known[S]:
-    """Parse the JSON document ``text``, and return its content together with its ``version``, ready for caching.
+    """Parse ``text``, the JSON that the database stores for the lock or value ``name``. Return the content together
+    with its ``version``, ready for caching.
 
-    The document stores a lock's queue or a value, and ``name`` is the name of that lock or value. ``form`` has the
-    function that decodes it. ``known`` is the previously cached content, or None. It shows which leases this client has
-    seen before, and ``timing`` works out when they expire.
+    ``form.load`` decodes the content, and uses ``timing`` to work out when each lease expires. ``known`` is the content
+    that was cached before, or None. If the database has no clock, a lease that is unchanged since then keeps the expiry
+    time that it has in ``known``.
     """
     try:
         fields = json.loads(text)
@@ -112,7 +121,7 @@ def from_text(form: Format[S], name: str, text: str, version: Any, known: S | No
             "configure another location for holdfast's documents"
         ) from None
     if layout != LAYOUT:
-        raise other_layout(f"the stored document for the lock or value {name}", layout, LAYOUT)
+        raise other_layout(f"the stored data of the lock or value {name}", layout, LAYOUT)
     if fields["name"] != name:
         raise HoldfastError(
             f"two locks or values, named {name} and {fields['name']}, map to the same key in the database: "

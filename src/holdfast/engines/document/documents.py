@@ -30,13 +30,17 @@ S = TypeVar("S")
 T = TypeVar("T")
 
 WRITE_TIMES_KEPT = 4096
-"""For how many documents a client remembers when it last wrote them, if the store limits the rate of writes."""
+"""The maximum number of documents whose last write time a client remembers. The times are needed for databases that
+limit how often a document may be written.
+"""
 
 MOST_PAUSE_S = 0.5
-"""The longest pause after several writes that others overtook."""
+"""The longest pause, in seconds, before a write is retried after a compare-and-swap conflict."""
 
 URGENT_ATTEMPTS = 4
-"""How often a release is tried again without a pause. Those who want to enter let it pass."""
+"""How many times an urgent write, such as a lock's release, is retried at once after a compare-and-swap conflict.
+Clients that want the lock pause before each retry, so the release gets through first.
+"""
 
 
 class Outcome(NamedTuple, Generic[S, T]):
@@ -63,13 +67,15 @@ class Environment(NamedTuple):
     wall: Callable[[], float]
     random: Callable[[], float]
     machine: str
-    """An id that only processes with the same clock share."""
+    """An id of this machine since its last boot. Processes with the same id can compare their readings of `clock`."""
     new_id: Callable[[], str]
-    """Returns an id that no other write has."""
+    """A function that generates a unique id for each write to the database."""
     most_bytes: int = 1_000_000
     write_every_s: float = 0.0
     waits: bool = False
-    """Whether the store wakes clients by `DocumentStore.wait`, and nothing better."""
+    """Whether clients receive notifications by blocking in `DocumentStore.wait`. That method is used only if the
+    database supports it and cannot push changes through `DocumentStore.watch`.
+    """
 
 
 class Documents:
@@ -143,10 +149,10 @@ class Documents:
             self.timing = clock
 
     def read(self, form: Format[S], key: str, name: str, known: Known[S] | None, until: float) -> Steps[Known[S]]:
-        """Read the document ``key`` from the store by the deadline ``until``, and return it decoded.
+        """Read the document ``key`` from the database, and return it decoded. ``until`` is the deadline.
 
-        ``form`` decodes the document. ``name`` is the name of the lock or value that it should contain. ``known`` is
-        the previously cached copy, or None; it shows which leases this client has seen before.
+        ``name`` is the name of the lock or value that the document should contain, and ``form`` is its format.
+        ``known`` is the cached copy, or None. It is needed to tell which leases were renewed since the last read.
         """
         asked_at = self._clock()
         found: Document | None = yield from self.ask(until, "read", key)
@@ -160,8 +166,8 @@ class Documents:
         if len(text) > self._environment.most_bytes:
             raise Misuse(
                 f"the stored data for {key} would have {len(text):,} bytes, but this store allows at most "
-                f"{self._environment.most_bytes:,}: if this is a lock, let fewer clients wait for it, because "
-                "each one takes up space; if it is a value, write less data"
+                f"{self._environment.most_bytes:,}. For a lock, let fewer clients wait for it at once. For a "
+                "value, write less data"
             )
         if every_s := self._environment.write_every_s:
             early_s = self._written_at.get(key, -every_s) + every_s - self._clock()
@@ -188,11 +194,14 @@ class Documents:
         """Update the document ``key`` by compare-and-swap. If another client changes it first, retry
         until the deadline ``until``.
 
-        ``decide`` is called with the document's current state. It returns the new state, and a result for
-        this method to return. ``form`` converts between that state and JSON. ``name`` is the name of the
-        lock or value in the document.
+        ``decide`` is called with the document's current state. It returns the new state, and a result
+        for this method to return.
 
-        ``known`` is the cached copy of the document, or None. ``keep`` is called to cache each newer copy.
+        ``name`` is the user's name for the lock or value that is stored under ``key``. ``form`` converts
+        its state to and from JSON.
+
+        ``known`` is the cached copy of the document, or None. ``keep`` updates the cache, and is called after each read
+        and each successful write.
         """
         if known is None:
             known, is_newest = (yield from self.read(form, key, name, None, until)), True
@@ -248,9 +257,10 @@ class Documents:
                 raise unanswered or (OutcomeUnknown if may_be_done else Unavailable)(why)
 
     def _ring(self, signals: Sequence[tuple[str | None, Signal]], until: float) -> Steps[None]:
-        """Send notifications to other clients, if the store can wake them. Errors are ignored.
+        """Send notifications to other clients by writing to their inboxes in the database. Errors are ignored.
 
-        ``signals`` is a list of (recipient's id, notification) pairs. ``until`` is the deadline.
+        ``signals`` is a list of (recipient's id, notification) pairs. ``until`` is the deadline. Nothing is sent unless
+        clients wait on their inboxes, which only some databases support.
         """
         if not self._environment.waits:
             return

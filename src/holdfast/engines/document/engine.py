@@ -39,7 +39,9 @@ from .store import DocumentStore
 T = TypeVar("T")
 
 Body = Callable[[DocumentClient, float], Steps[T]]
-"""The body of a request: a function that returns the operation of a client. The number is when it has to end."""
+"""A function that carries out one request to the database. It takes a client and a deadline, and returns a generator
+that yields the database calls to make.
+"""
 
 PAGE = 100
 """How many documents are read for one page of a listing."""
@@ -69,10 +71,11 @@ class DocumentEngine:
             groups=True,
             survives_restart=True,
             token_survives_failover=True,
-            token_source="a counter in each document, or the time in µs",
+            token_source="the time in µs, or the lock's last fencing token + 1 if that is higher",
             min_ttl_s=max(0.05, 10 * store.write_every_s),
-            # One document must fit both a user's value and any extra key-value entries that the user adds to it. So the
-            # value gets half of the space. Base64 leaves 3/4 of that half for data, which makes 3/8.
+            # A stored value may use half of the database's size limit. The rest is for the key-value
+            # entries that users store with it. The value is Base64-encoded, which turns 3 bytes into 4, so
+            # the limit for the raw value is 3/8.
             max_value_bytes=max(0, store.most_bytes - 4096) * 3 // 8,
         )
 
@@ -90,9 +93,9 @@ class DocumentEngine:
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
         def body(client: DocumentClient, until: float) -> Steps[ClaimStatus]:
             yield WriteTurn(turnstile.address, is_urgent=False)
-            # Some stores cannot report the time. A lease there counts as expired only after a client has seen it go
-            # unrenewed for its whole length. A `nowait` caller does not stay that long. So `marks=nowait` below saves
-            # the time at which this machine first saw the lease, and later callers count from then.
+            # If the database has no clock, a lease expires only after a client has watched it for its whole duration. A
+            # `nowait` caller returns at once, so it could never take over from a dead holder. Passing `marks` stores in
+            # the queue when this machine first saw the lease, and later callers count from then.
             status = yield from client.change_queue(
                 turnstile,
                 lambda change, _: change.enter(claim, nowait),

@@ -42,8 +42,8 @@ def _honours_conditions(ask: Ask, new_id: Callable[[], str]) -> Steps[bool]:
     This tries both on a test document, with current and with outdated versions. Only those with the
     current version may succeed.
     """
-    # The store's client library may resend a request whose reply was lost. The repeat then fails its version check,
-    # although the first attempt succeeded. So after each failure, read the document to see what really happened.
+    # A write or deletion can succeed and still be reported as refused. That happens if its reply is lost and the client
+    # library sends it a second time. So after each refusal, read the document to see what really happened.
     key = f"probe.{new_id()}"
 
     def write(version: Any) -> Steps[Any]:

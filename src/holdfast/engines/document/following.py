@@ -11,7 +11,9 @@ from ...model import Turnstile
 from .store import Document, DocumentStore
 
 LEFT_KEPT = 1024
-"""For how many queues that this client has left, later reports are still used."""
+"""After a client stops watching a lock's queue, it still handles the database's change events for that queue. It does
+so for at most this many queues.
+"""
 
 
 class Following:
@@ -42,7 +44,9 @@ class Following:
         return self._watch is not None
 
     def follow(self, turnstile: Turnstile) -> None:
-        """Start to report the changes of a lock's queue, beginning with its present state."""
+        """Subscribe to the queue of the lock ``turnstile``. This object's ``receive`` callback gets the queue's current
+        state, and then each change.
+        """
         key = self._key_of(turnstile)
         self._followed[key] = turnstile
         if self._watch is not None:

@@ -15,7 +15,9 @@ from .steps import Call
 
 
 def read_facts(engine: DocumentEngine, timeout_s: float, measure_s: float) -> EngineFacts:
-    """Read a document store's settings and clock for `holdfast doctor`, and measure the latency of reads."""
+    """Read the settings and the clock of the database behind ``engine``, for `holdfast doctor`. Also
+    measure how long reads take.
+    """
     store = engine.store
 
     def call(method: str, *args: Any) -> Any:

@@ -25,10 +25,12 @@ from .store import AdvisoryLocks
 log = get_logger("holdfast.document")
 
 SLICE_S = 3.0
-"""After this time, a waiting client looks at the queue in any case."""
+"""The most seconds that a waiting client blocks at a time. It then reads the lock's queue
+again, even if nothing woke it.
+"""
 
 CALL_S = 5.0
-"""How long a call may take that does not wait for another client."""
+"""The timeout, in seconds, for connecting to the database and for releasing an advisory lock."""
 
 LEAST_PAUSE_S = 0.001
 
@@ -56,8 +58,8 @@ class Line:
     ) -> None:
         # `connect` opens a database connection for advisory locks.
         self._connect = connect
-        # Given a lock and a request's id, `ahead` returns the id of the request just ahead in the lock's queue. It
-        # returns '' if the given request already holds the lock or has left.
+        # `ahead(lock, request_id)` returns the id of the request just ahead in the lock's queue. It returns '' if the
+        # given request already holds the lock, or is no longer in the queue.
         self._ahead = ahead
         # `look` reads a lock's queue again, and generates notifications for any changes.
         self._look = look
@@ -65,7 +67,9 @@ class Line:
         self._place: LinePlace | None = None
         self._has_left = False
         self._is_idle = False
-        """Whether the thread has done its part, so that the caller of `leave` may use the connection."""
+        """Whether the background thread has finished waiting for the clients ahead in the lock's queue. The thread then
+        no longer uses the database connection, so `leave` may use it.
+        """
         self._locks: AdvisoryLocks | None = None
         self._places: ThreadQueue[LinePlace | None] = ThreadQueue()
         # Wakes the background thread when this client leaves the lock's queue.
@@ -73,11 +77,10 @@ class Line:
         self._thread: threading.Thread | None = None
 
     def join(self, turnstile: Turnstile, claim_id: str) -> bool:
-        """Start waiting in the background for the client just ahead of this one to leave a lock's queue.
+        """Ask the background thread to wake this client when it moves up in the queue of the lock ``turnstile``.
 
-        ``turnstile`` identifies the lock. ``claim_id`` is this client's entry, which is already in the queue.
-
-        This method does not block. It returns False if the background thread is already busy with a different entry.
+        ``claim_id`` identifies this client's entry, which must already be in the queue. This method does not block. It
+        returns False if the thread is already busy with a different entry.
         """
         with self._mutex:
             if self._place is not None:
@@ -90,9 +93,9 @@ class Line:
             return True
 
     def leave(self, claim_id: str) -> None:
-        """Wake the next client in a queue, now that this client's entry ``claim_id`` has left it.
+        """Wake the next client in a lock's queue. Call this after this client's entry ``claim_id`` has left the queue.
 
-        The next client is blocked on a database advisory lock that this client holds, so release that lock.
+        This method releases the database advisory lock on which the next client is blocked.
         """
         with self._mutex:
             if self._place is None or self._place.claim_id != claim_id:
@@ -151,8 +154,8 @@ class Line:
             self._locks.wait(place.claim_id, ahead, SLICE_S)
             self._look(place.turnstile)
             if monotonic() - began < SLICE_S / 2 and self._ahead(*place) == ahead:
-                # The wait ended early, but the client ahead is still in the queue. So that client holds no advisory
-                # lock to block on; clients take one only when they have to wait. Fall back to polling.
+                # The wait ended early, although the client ahead is still in the queue. That happens if it never had to
+                # wait, and so never took the database advisory lock that we block on. Fall back to polling.
                 with contextlib.suppress(queue.Empty):
                     self._left.get(min(SLICE_S, LEAST_PAUSE_S + GROWTH * (monotonic() - since)))
 

@@ -42,16 +42,18 @@ T = TypeVar("T")
 log = get_logger("holdfast.document")
 
 AT_ONCE = 8
-"""How many requests of one call are sent at the same time, each for another document."""
+"""The maximum number of requests from one batch that a client sends to the database in parallel."""
 
 LOOK_S = 5.0
-"""How long one look at a queue in the background may take."""
+"""The timeout, in seconds, for background requests to the database, such as polling a lock's queue."""
 
 WAIT_S = 30.0
-"""How long one call waits to be woken by the store."""
+"""The timeout, in seconds, of one blocking database call that waits for notifications from other clients.
+The call is then repeated.
+"""
 
 CLOSE_S = 1.0
-"""How long a client that is being closed deletes documents that nobody needs any more."""
+"""The most seconds that a client spends, when it is closed, on deleting empty lock queues from the database."""
 
 
 def call_store(store: DocumentStore, call: Call, timeout_s: float) -> Any:
@@ -155,8 +157,8 @@ class DocumentLink:
         until = clock.now() + timeout_s
         replies: list[Any] = [None] * len(requests)
         numbers = iter(range(len(requests)))
-        # This mutex cannot deadlock with a signal handler. It is held only for `next(numbers)`, a C call that does not
-        # run Python's signal handlers.
+        # A signal handler that interrupted the holder of this mutex and then needed it would deadlock. That cannot
+        # happen: the mutex is held only for `next(numbers)`, a C call during which Python runs no handlers.
         mutex = threading.Lock()
 
         def send() -> None:
@@ -207,8 +209,9 @@ class DocumentLink:
         """
         client = self.client
         while not self._closed and client is self.client:
-            # Other threads wake this one only for a poll that is due before `_sleeps_until`. Set it to "never" while
-            # the real time is computed, so that any poll scheduled meanwhile causes a wake-up.
+            # Another thread that schedules a poll wakes this thread only if the poll is due before `_sleeps_until`. The
+            # computation below could overlook a poll that is scheduled while it runs. So first set the value to
+            # "never", which makes every new poll wake this thread.
             self._sleeps_until = NEVER_S
             self._sleeps_until = until = min(client.news.next_at(), client.next_cleanup_at())
             with contextlib.suppress(queue.Empty):
@@ -329,10 +332,10 @@ class AsyncDocumentLink:
             return request.parse(await run_async(request.body(self._link.client, until), exchange))
 
     async def _take_turn(self, address: str, timeout_s: float, turn: contextlib.ExitStack) -> None:
-        """Wait until no other task of this client is changing the queue of the lock ``address``. Then keep the others
-        out until ``turn`` is closed.
+        """Acquire the in-process mutex that lets only one task at a time update the queue of the lock ``address``. The
+        mutex is released when the caller closes the `ExitStack` ``turn``.
 
-        After ``timeout_s`` seconds, return anyway. The caller need not know, because taking turns only avoids write
+        After ``timeout_s`` seconds, return without the mutex. That is safe, because the mutex only avoids write
         conflicts and is not needed for correctness.
         """
         lock = self._turns.setdefault(address, asyncio.Lock())

@@ -9,7 +9,9 @@ import re
 
 _OTHER = re.compile(r"[^a-z0-9]+")
 READABLE = 32
-"""How many characters of a name can be read in its key."""
+"""A lock's database key includes at most this many characters of the lock's name, to help people recognise it. A hash
+of the whole name makes the key unique.
+"""
 
 
 def _readable(text: str) -> str:
@@ -46,4 +48,4 @@ def bell_of(inbox: str) -> str:
 
 
 LAYOUT_KEY = "holdfast"
-"""The key of the document that says in which layout the others are stored."""
+"""The database key under which holdfast records the version of its storage format."""

@@ -20,22 +20,32 @@ from ...model import NEVER_S, ClaimStatus, Signal, State, Turnstile
 from ..common.queue_change import ClaimQueue
 
 GROWTH = 0.25
-"""A waiting client reads again after this share of the time that it has waited so far."""
+"""A client that waits for a lock polls less and less often. The pause between polls is this fraction of the time since
+it last moved up in the queue.
+"""
 
 WAITING_S = 2.0
-"""The longest pause between two looks of the first client in line, and of one whose store wakes it (times 5)."""
+"""The longest pause, in seconds, between two polls by the first client that waits for a lock. If the database can wake
+the client, it pauses five times as long.
+"""
 
 HELD_S = 2.0
-"""How often a client looks whether others wait for what it holds. Each renewal tells it as well."""
+"""The seconds between two polls in which a lock's holder checks whether other clients are waiting. The holder also
+finds that out whenever it renews its lease.
+"""
 
 FOLLOWED_S = 30.0
-"""How often a client reads a queue whose changes the store reports, in case a report was lost."""
+"""The seconds between two polls of a lock's queue if the database pushes changes to the client. Polling is then only a
+safeguard against lost events.
+"""
 
 WATCHED_S = 1.0
-"""How often a client reads a group that it watches."""
+"""The seconds between two polls in which a client checks who has joined or left a group of
+processes that it watches.
+"""
 
 HELD_LOOKS_PER_S = 5.0
-"""The most looks per second for all locks that a client holds."""
+"""The maximum number of polls per second that a client makes for all its held locks together."""
 
 
 @dataclass(slots=True)
@@ -51,31 +61,38 @@ class _WatchedClaim:
 
 @dataclass(slots=True)
 class _Watched:
-    """What this client knows about one lock's queue that it monitors, either because it waits for the lock or because
-    the application watches the queue.
+    """This client's polling state for the queue of one lock.
+
+    A client polls a queue if it holds the lock, waits for it, or wants to know who joins and leaves.
     """
 
     turnstile: Turnstile
     follows: bool = False
-    """Whether a store's advisory lock wakes this client."""
+    """Whether this client is woken when the client ahead in the queue leaves. That works by blocking on a database
+    advisory lock, such as MySQL's GET_LOCK, that the other client holds.
+    """
     is_followed: bool = False
-    """Whether the store reports each change."""
+    """Whether the database pushes every change of this lock's queue to this client."""
     places: dict[str, _WatchedClaim] = field(default_factory=dict[str, _WatchedClaim])
     members: tuple[tuple[str, bool], ...] | None = None
-    """The clients in the queue when this client last told its user about changes. None if it does not watch them."""
+    """The lock's queue as last seen, as pairs of a request's id and whether it is granted. It is kept to detect
+    changes. None if the application has not asked to be told who joins and leaves.
+    """
     ahead: int = 0
-    """How many clients wait ahead of this client's first waiting claim."""
+    """How many other waiters are ahead of this client in the lock's queue."""
     moved_at: float = 0.0
-    """When ``ahead`` last changed."""
+    """When this client's position in the lock's queue last changed, in seconds on the client's own clock."""
     pace_s: float = 0.0
-    """How long it takes on average until one client fewer is ahead."""
+    """The average number of seconds that this client takes to move up one place in the lock's queue."""
     look_at: float = NEVER_S
     queue: ClaimQueue | None = None
     """The queue as this client last saw it."""
 
 
 MOST_EARLY = 256
-"""How many notifications are remembered that came before the reply to the request that they are about."""
+"""A notification such as "lock granted" can arrive before the reply to the lock request. A client keeps at most this
+many of these early notifications.
+"""
 
 
 class QueueFollower(Protocol):
@@ -96,8 +113,8 @@ class WakingLine(Protocol):
     """
 
     def join(self, turnstile: Turnstile, claim_id: str) -> bool:
-        """Start a background wait that wakes this client when the entry ahead of
-        ``claim_id`` leaves the lock's queue.
+        """Arrange for this client to be woken when the client ahead of it leaves the queue of the lock ``turnstile``.
+        ``claim_id`` is this client's own entry in that queue. This method does not block.
         """
         ...
 
@@ -120,11 +137,15 @@ class News:
     ) -> None:
         self.deliver: Deliver | None = None
         self.line: WakingLine | None = None
-        """What wakes this client when it is next in line, if the store has advisory locks."""
+        """A helper that wakes this client when the client ahead of it leaves a lock's queue. It needs a database with
+        advisory locks, such as MySQL's GET_LOCK. None if it is not used.
+        """
         self.follower: QueueFollower | None = None
-        """What reports the changes of queues, if the store can do that."""
+        """A helper that subscribes to changes in the queues of locks. None if the database cannot push changes."""
         self.least_s = 0.001
-        """The shortest pause between two looks. The client sets it to twice the time that a request takes."""
+        """The shortest pause, in seconds, between two polls of a lock's queue. The client sets it to twice the time
+        that a database request takes.
+        """
         self._clock = clock
         self._random = random
         # Whether the store can wake clients that wait for a lock. If so, they need to poll less often.
@@ -180,7 +201,9 @@ class News:
         self._address_of.pop(claim_id, None)
 
     def watch(self, turnstile: Turnstile, queue: ClaimQueue | None) -> None:
-        """Start to notify this client when others join or leave the queue of a lock."""
+        """Start to notify this client when others join or leave the queue of the lock ``turnstile``. ``queue`` is the
+        queue's current state, against which changes are detected.
+        """
         watched = self._queues.setdefault(turnstile.address, _Watched(turnstile))
         watched.members = _members(queue)
         self._plan(watched, queue)

@@ -14,7 +14,9 @@ from ..common.queue_change import ClaimQueue
 from .contents import Known, QueueState
 
 QUEUES_KEPT = 4096
-"""How many queues a client remembers, the last used ones. To forget one costs a request, and never a lease."""
+"""The maximum number of lock queues in a client's cache. The least recently used one is dropped first. Dropping a queue
+is safe: it only has to be read from the database again.
+"""
 
 
 class QueueCache:
@@ -26,7 +28,9 @@ class QueueCache:
         self._clock = clock
         self._queues: OrderedDict[str, Known[QueueState]] = OrderedDict()
         self._empty: OrderedDict[str, float] = OrderedDict()
-        """The queues that this client left empty, and when."""
+        """The lock queues that are empty and are waiting to be deleted from the database. Maps each queue's key to the
+        time at which this client found it empty.
+        """
 
     def get(self, key: str) -> Known[QueueState] | None:
         """Return the cached copy of a document, or None if there is none."""
@@ -81,10 +85,9 @@ class QueueCache:
         return next(iter(list(self._empty.values())), NEVER_S)
 
     def pop_empty(self) -> str | None:
-        """Remove and return the oldest key from the list of empty lock queues, which are waiting to
-        be deleted from the store.
+        """Pick the next empty lock queue to delete from the database, and return its key. Return None if there is none.
 
-        Return None if the list is empty.
+        The queue that has been empty longest is picked, and is taken off the list of pending deletions.
         """
         try:
             return self._empty.popitem(last=False)[0]

@@ -1,7 +1,7 @@
-"""The instructions that a lock operation on a document store can yield: call the store, sleep,
-or wait for a turn to write.
+"""Defines the instructions that a lock operation can yield to the code that runs it.
 
-Each operation is a generator that does no I/O. Its caller carries out the instructions.
+Each operation is a generator that does no I/O itself. It yields an instruction to call the database, to sleep, or to
+wait until the same client's other writes to a lock are done.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ class Pause(NamedTuple):
 
 
 class WriteTurn(NamedTuple):
-    """An instruction that means "wait for my turn to write to the queue of the lock ``address``".
+    """An instruction to wait until no other operation of this client is updating the queue of the lock ``address``.
 
-    Lock operations are generators, and yield this instruction before they write. Their caller should then wait until
-    the same client's other operations on that queue have ended. It should also hold back new ones until this operation
-    ends. Taking turns only avoids write conflicts, and is not needed for correctness.
+    A lock operation is a generator, and yields this instruction before it writes. The code that runs the generator
+    should then give it sole use of the queue, within this client, until it ends. That only avoids write conflicts, and
+    is not needed for correctness.
     """
 
     address: str
@@ -42,7 +42,11 @@ class WriteTurn(NamedTuple):
 Step = Call | Pause | WriteTurn
 
 Steps = Generator[Step, Any, T]
-"""An operation that yields steps, receives the replies, and returns a result."""
+"""A database operation, written as a generator. It yields instructions such as "call the database" or "sleep", receives
+their results, and finally returns a ``T``.
+"""
 
 Ask = Callable[..., Steps[Any]]
-"""Takes the name of a store's method and its arguments, and returns the operation that calls it."""
+"""A function through which a generator calls the database, as in ``yield from ask("read", key)``. It takes the name of
+a `DocumentStore` method, and that method's arguments.
+"""

@@ -30,7 +30,7 @@ class Document(NamedTuple):
 
 
 class Throttled(Unavailable):
-    """Raised if the store refused a request because there were too many. Nothing was changed.
+    """Raised if the database refused a request because it is getting too many requests. Nothing was changed.
 
     Holdfast sends the request again after ``pause_s`` seconds.
     """
@@ -68,7 +68,8 @@ class DocumentWatch(ABC):
 class AdvisoryLocks(ABC):
     """A database connection that can hold advisory locks. The database releases the locks when the connection ends.
 
-    Only one thread at a time uses the connection. Its methods raise errors by the same rules as `DocumentStore`.
+    Only one thread at a time uses the connection. A method should raise `holdfast.Unavailable` if its request was
+    certainly not executed. For other errors, see `DocumentStore`.
     """
 
     @abstractmethod
@@ -107,16 +108,21 @@ class DocumentStore(ABC):
     name: str = "document"
     """The name of the kind of store, for messages, such as ``mysql``."""
     scope: Scope = "fleet"
-    """Who can share the store: the threads of one "process", the processes of one "machine", or a "fleet" of them."""
+    """Who can share the store: the threads of one "process", the processes of one
+    "machine", or a "fleet" of machines.
+    """
     most_bytes: int = 1_000_000
-    """How long the text of a document may be."""
+    """The maximum size of one document, in bytes."""
     write_every_s: float = 0.0
     """How many seconds must pass between two writes of one document. Some object stores allow one write a second."""
 
     is_reentrant: bool = False
-    """Whether a signal handler may call the methods while it interrupts one of them. Few client libraries allow that.
+    """Whether a signal handler may safely call this store while the interrupted code is in the middle of another call
+    to it. Few client libraries allow that.
 
-    Otherwise holdfast calls them in a thread of their own, in place of the main thread."""
+    If this is False, holdfast moves the main thread's calls to a separate thread, where signal
+    handlers cannot interrupt them.
+    """
 
     access: ServerAccess | None = None
     """The store's hosts, and how secure the connection is, for `holdfast doctor`. None if there is no network."""
@@ -164,19 +170,22 @@ class DocumentStore(ABC):
 
     def time(self, timeout_s: float) -> float | None:
         """Return the current time on the store's own clock, in seconds since 1970, or None if the store has no clock.
+        The clock must be the same for all clients.
 
-        Implementing this method is optional. With it, the lock of a dead client is free as soon as its lease
-        expires. Without it, another client first has to see the lease go unrenewed for its full length. The clock
-        must be the same for all clients.
+        Implementing this method is optional. With it, the lock of a dead client is free as soon as its
+        lease expires. Without it, a client that wants the lock must first wait one full lease duration, to
+        be sure that no renewal comes.
         """
         return None
 
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch | None:
         """Return a new subscription to changes of this store's documents, or None if the store cannot report changes.
 
-        From its own thread, the subscription calls ``report`` with a document's key and new content. The
-        content is None if the document was deleted. Clients then hardly need to poll, and quickly notice
-        that a lock's holder has died.
+        From its own thread, the subscription calls ``report`` with a document's key and new content. The content is
+        None if the document was deleted.
+
+        With a subscription, clients hardly need to poll. They also see each lease renewal as it happens, so they notice
+        quickly when a dead holder's renewals stop.
 
         Implementing this method is optional. A store can instead implement `wait`, which blocks until
         a single document changes.

@@ -20,13 +20,19 @@ from ..common.queue_change import QueueEntry, QueueTime, Tombstone
 from ..sqlite.clock import boot_id
 
 DRIFT_SHARE = 0.01
-"""How much the speeds of two clocks may differ, besides the same share by which the holder of a lease ends it early."""
+"""A safety margin for clocks that run at different speeds, as a fraction of a lease's duration.
+
+Other clients wait this much longer before they treat a lease as expired. In addition, the holder stops relying on
+its lease this much earlier.
+"""
 
 REFRESH_S = 10.0
-"""After this time, the store's clock is read again."""
+"""The age, in seconds, at which a client's reading of the database's clock is outdated and must be repeated."""
 
 MACHINES = 4
-"""How many machines note in a document when they first saw a lease. So the number of notes stays small."""
+"""The maximum number of machines that record in a lock's stored queue when they first saw a given lease. The limit
+keeps the stored data small. The times are used to expire leases if the database has no clock.
+"""
 
 
 class Timing(Protocol):
@@ -44,30 +50,37 @@ class Timing(Protocol):
         ...
 
     def moment(self) -> QueueTime:
-        """Return the current time, for deciding which leases have expired and when new ones start."""
+        """Return the current time, by the database's clock if it has one, and otherwise by this machine's. The time is
+        used to expire old leases and to start new ones.
+        """
         ...
 
     def shift_s(self) -> float:
-        """Return the number of seconds to add to a time that this client uses internally, to get the
-        timestamp to store in a document.
+        """Return the offset, in seconds, between the times that `moment` returns and the timestamps in the database.
+        Add the offset to a time before storing it, and subtract it after loading.
         """
         ...
 
     def lease_end(self, fields: Mapping[str, Any], known: QueueEntry | None) -> float:
         """Return the time at which a lease in a lock's queue expires.
 
-        ``fields`` is the lease's entry as read from the store. ``known`` is the same entry as this client last saw it,
-        or None. If the store has no clock, comparing the two shows whether the lease was renewed in between.
+        ``fields`` is the lease as just read from the database. ``known`` is the same lease as this
+        client last saw it, or None.
+
+        If the database has no clock, an unchanged lease keeps the expiry time in ``known``. A new or renewed lease is
+        timed from when this machine first saw it.
         """
         ...
 
     def tombstone_end(self, stored: float, known: Tombstone | None) -> float:
-        """Return the time at which a tombstone expires. A tombstone stops a delayed request from taking a
-        lock again after its release.
+        """Return the time at which a tombstone expires. A tombstone records a lock's release, so that a delayed request
+        cannot take the lock again.
 
-        If the store has a clock, the result is based on ``stored``, the expiry time that was saved with the
-        tombstone. Otherwise it is counted from when this client first saw the tombstone. ``known`` is the client's
-        earlier copy, or None if it has none.
+        ``stored`` is the expiry time that was saved in the database. It is used if the database
+        can report the current time.
+
+        Otherwise the tombstone is timed from when this client first saw it. ``known`` is the same tombstone from an
+        earlier read, or None if it is new.
         """
         ...
 
@@ -120,15 +133,14 @@ class StoreClock:
 
 
 class ObservedTime:
-    """A way of timing leases by this machine's clock, for stores that have no clock.
+    """A way of timing leases by this machine's clock, for databases that cannot report the time.
 
-    Each time this machine sees that a lease was renewed, it starts counting again. The lease expires when the count
-    reaches the lease's length.
+    For example, a lease of 10 seconds expires about 10 seconds after this machine first saw its latest renewal.
     """
 
-    # `machine` identifies this machine since its last boot, so processes with the same value share a clock. One process
-    # can store the time at which it first saw a lease, and another can count from that time. A dead holder's lease then
-    # expires even if all these processes are short-lived.
+    # A process must watch a lease for its whole duration to know that it has expired, and short-lived processes cannot.
+    # So a process can store when it first saw the lease, and a later one counts from that time. Both need the same
+    # clock, which they have if `machine`, the id of the machine and its current boot, is equal.
 
     is_stale = False
 

@@ -17,10 +17,14 @@ from ...clock import monotonic
 from ...errors import Unavailable
 
 STUCK_S = 1.0
-"""If one turn lasts longer than this, its connection may be dead, and other threads go on without a turn."""
+"""Threads take turns to update a lock's queue. If one thread takes longer than this many seconds, its database
+connection may be dead. The other threads then stop waiting for it.
+"""
 
 CHECK_S = 0.1
-"""How often a waiting thread checks whether the present turn lasts too long."""
+"""Threads take turns to update a lock's queue. At this interval, in seconds, a waiting thread checks whether the
+updating thread has exceeded `STUCK_S`.
+"""
 
 
 class _Turn:
@@ -29,16 +33,17 @@ class _Turn:
     def __init__(self) -> None:
         self.lock = threading.Lock()
         self.gate = threading.Lock()
-        """Threads that want to enter the queue take this first, so at most one of them competes for `lock`."""
+        """An outer mutex that gives urgent updates priority. Other threads must take it before they take the main
+        mutex, `lock`. So an urgent thread, which skips it, competes with at most one of them.
+        """
         self.thread = 0
         self.since = monotonic()
 
 
 class WriteTurns:
-    """A set of in-process mutexes that make a client's threads take turns writing to the same stored document.
+    """Lets only one thread of a client at a time update each lock's stored queue.
 
-    Documents are written by compare-and-swap. Without turns, all but one of several concurrent writes
-    would fail and need a retry.
+    Queues are written by compare-and-swap. If several threads wrote at once, all but one would fail and have to retry.
     """
 
     def __init__(self) -> None:
@@ -46,11 +51,11 @@ class WriteTurns:
 
     @contextlib.contextmanager
     def take(self, address: str, timeout_s: float, *, is_urgent: bool) -> Generator[None]:
-        """Wait for this thread's turn to update a lock's queue. The client's other threads then wait
+        """Wait for this thread's turn to update the queue of the lock ``address``. The client's other threads then wait
         until the ``with`` block ends.
 
-        ``address`` identifies the lock. If ``is_urgent`` is true, this thread goes ahead of those that are not urgent.
-        Raises `Unavailable` if the turn does not come within ``timeout_s`` seconds.
+        Threads that pass the keyword argument ``is_urgent=True`` go first. Raises `Unavailable` if the turn does not
+        come within ``timeout_s`` seconds.
         """
         turn, until = self._turns.setdefault(address, _Turn()), monotonic() + timeout_s
         with contextlib.ExitStack() as stack:

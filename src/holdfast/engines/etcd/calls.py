@@ -19,7 +19,9 @@ from .members import ClusterMembers, MemberAttempts
 from .requests import EtcdRequest
 
 MAX_CONNECTIONS = 64
-"""Connections that the threads of one process use. More threads take turns; only renewals never wait."""
+"""The maximum number of pooled etcd connections per process. If all are in use, a thread waits for a free one. Lease
+renewals do not wait, but open an extra connection.
+"""
 
 MEMBER_ERRORS = (Unavailable, Unsupported)
 """Errors of one member, after which another one is tried."""

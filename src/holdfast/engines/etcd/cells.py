@@ -26,7 +26,11 @@ from .requests import KeyRange, after, changed_at, delete, get, nested, put, txn
 from .state import TRIES, LinkState, Operation
 
 GROUP = 60
-"""Operations in each nested transaction. etcd accepts 128 on all levels together."""
+"""The maximum number of operations in one nested etcd transaction.
+
+etcd allows 128 for the outer and an inner transaction together. So 60 nested transactions with 60
+operations each still fit.
+"""
 
 MAX_CHANGES = GROUP * GROUP
 ENTRIES_AT_ONCE = 2000
@@ -48,8 +52,8 @@ class CellHeader(NamedTuple):
     revision: int
 
     def pack(self) -> bytes:
-        """Serialize this header of a cell (who may write its value, its version, and the last write) to the
-        JSON that is stored in etcd.
+        """Serialize this header to the JSON that is stored in etcd. The header describes a lock-protected value: who
+        may write it, its version, and its last write.
         """
         return json.dumps([LAYOUT, *self.fence, self.version, self.op_id, self.applied]).encode()
 
@@ -107,12 +111,14 @@ class CellOperations:
     ) -> Operation[CellReply]:
         """Write to ``cell``, a stored record that only a lock's holder may write.
 
-        ``value`` is its new main value, or None to keep the old one. ``changes`` sets or deletes
-        its extra key-value entries.
+        ``value`` is the record's new value, or None to keep the old one. ``changes`` sets or deletes extra key-value
+        pairs that are stored with it.
 
-        The write is refused if another client has written the record, or become its writer, in the meantime. To detect
-        that, ``fence`` and ``version`` must match the stored fencing token and version. A retry with the same
-        ``op_id`` is not executed again.
+        ``fence`` has the writer's fencing token, and ``version`` is the version that the writer last saw. The
+        write is refused if either differs from the stored one. That happens when another client has written
+        the record or taken it over.
+
+        A retry with the same ``op_id`` is not executed again.
         """
         base = self._base(cell)
         paths = {change.key: _entry(base, change.key) for change in changes}
@@ -158,9 +164,7 @@ class CellOperations:
         return CellSnapshot(value, header.version, header.fence.token, header.fence.claim, entries)
 
     def drop(self, cell: str) -> Operation[bool]:
-        """Delete the stored record ``cell``, including its main value and all its key-value entries.
-        Return whether it existed.
-        """
+        """Delete everything that etcd stores for the value named ``cell``. Return whether it existed."""
         (reply,) = yield [txn([], [delete(under(self._base(cell)))])]
         return bool(checked(reply).responses[0].keys)
 
@@ -218,9 +222,11 @@ def _read(operations: list[bytes]) -> Operation[tuple[list[RangeResponse], int]]
 
 
 def _read_rest(base: bytes, last: KeyValue, revision: int) -> Operation[list[KeyValue]]:
-    """Read from etcd, page by page, the entries of a cell (a stored value with entries) that follow the entry ``last``.
+    """Finish an etcd read that was cut off after the key-value pair ``last``. Return the remaining
+    pairs, fetched page by page.
 
-    ``base`` is the prefix of the cell's keys, and ``revision`` is the etcd revision at which to read.
+    The pairs belong to one stored record, whose etcd keys start with ``base``. ``revision`` is the etcd
+    revision at which to read.
     """
     found: list[KeyValue] = []
     end = after(base + b"e/")
@@ -261,7 +267,8 @@ def _value(response: RangeResponse) -> bytes | None:
 
 def _changed_too_often(cell: str) -> Exception:
     return OutcomeUnknown(
-        f"gave up after {TRIES} attempts, because other clients kept changing the stored value {cell!r}: try again"
+        f"gave up updating the stored value {cell!r} after {TRIES} attempts, because other clients kept "
+        "changing it: check its current content, then try again"
     )
 
 

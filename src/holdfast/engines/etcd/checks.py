@@ -1,8 +1,7 @@
 """Asks etcd whether this client's lock requests are granted, still waiting or gone.
 
-This is needed when etcd's watch events leave the answer open, for example after a broken connection. All requests
-that are in doubt are checked together in batches. Checking thousands of them takes no more calls to etcd than
-renewing each of their leases once.
+This is needed when etcd's watch events leave the answer open, for example after a broken connection. All requests that
+are in doubt are checked together in batches, so even thousands of them need few calls to etcd.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ log = get_logger("holdfast.etcd")
 CALL_S = 5.0
 
 MAX_READS = 100
-"""Reads in one request. etcd accepts 128 operations."""
+"""The maximum number of reads in one etcd transaction. It stays below etcd's limit of 128 operations."""
 
 MAX_REQUESTS = 8
 """How many requests are sent at the same time. Further ones wait, to spare a slow server."""
@@ -45,8 +44,8 @@ class KeyCondition(NamedTuple):
 
     @property
     def operation(self) -> bytes:
-        """Return the etcd operation that reads this condition's key. Pass the keys and values
-        that it finds to `is_met`.
+        """Return the etcd read operation that fetches `key`. Pass the result of the read to `is_met`, to learn
+        whether the key is as expected.
         """
         return get(KeyRange(self.key), keys_only=not self.value)
 
@@ -60,13 +59,14 @@ class KeyCondition(NamedTuple):
 def admission_conditions(
     own: OwnClaim, queued: QueuedClaim, queue: ClaimQueue, blocker: bytes, is_last_blocker: bool
 ) -> list[KeyCondition]:
-    """Return conditions on etcd keys that, if met, prove that this waiting client now holds a lock.
+    """Return conditions on etcd keys that, if met, prove that this waiting client now holds a lock. An empty list means
+    that the caller must read the lock's whole queue to find out.
 
-    Call this after an entry ahead of the client in the lock's ``queue`` was deleted. ``blocker`` is that entry's key.
-    ``is_last_blocker`` says whether it was the only entry that the client still waited for. ``own`` is the client's
-    local record of its request, and ``queued`` is the same request as stored in etcd.
+    Call this after an entry ahead of the client in ``queue`` was deleted. ``blocker`` is the deleted entry's key.
+    ``is_last_blocker`` says whether the client was waiting for no other entry.
 
-    An empty list means that there is no such shortcut, and the caller must read the whole queue.
+    ``own`` and ``queued`` both describe the client's own entry: ``own`` as kept in memory, and
+    ``queued`` as read from etcd.
     """
     predecessor = queue.predecessor(queued)
     exists = KeyCondition(own.key, own.token)
@@ -93,20 +93,21 @@ class ClaimCheck(NamedTuple):
     The check shows whether the request is granted, still waiting or gone.
     """
 
-    # `own` is this client's entry in the lock's queue, and `operations` are the etcd reads that check it. If their
-    # results meet all `conditions`, the entry is known to be in `state`. If `conditions` is empty, the operations read
-    # the lock's whole queue instead.
-
+    # The lock request to check.
     own: OwnClaim
+    # What a few etcd keys are expected to contain. Empty if the check reads the lock's whole queue instead.
     conditions: Sequence[KeyCondition]
+    # The state that the lock request is in if all `conditions` are met.
     state: State
+    # The encoded read operations to send to etcd.
     operations: list[bytes]
 
 
 def check_for(own: OwnClaim, whole_queue: bool) -> ClaimCheck:
-    """Plan which etcd keys to read to find out whether the lock request ``own`` is granted or still waiting.
+    """Prepare the etcd reads that show whether a lock request is granted or still waiting. ``own`` is this
+    client's record of the request.
 
-    A few keys are often enough. If ``whole_queue`` is true, the plan reads the lock's queue regardless.
+    Where possible, only a few keys are read. Pass ``whole_queue=True`` to always read the lock's queue.
     """
     admitted_if, own.admitted_if = own.admitted_if, ()
     is_holder = own.keys.base in own.watches
@@ -122,8 +123,8 @@ def check_for(own: OwnClaim, whole_queue: bool) -> ClaimCheck:
 class ClaimChecks:
     """A background checker that asks etcd whether this client's lock requests are granted, still waiting, or gone."""
 
-    # `on_result` is called after each check, with two arguments. The first is the lock request that was checked. The
-    # second is the request's state, or the lock's queue if the check read the whole queue.
+    # `on_result(request, answer)` is called for each lock request that was checked. If a few keys settled the question,
+    # `answer` is the request's `State`. Otherwise it is the lock's queue, from which the callback works out the state.
 
     def __init__(
         self,

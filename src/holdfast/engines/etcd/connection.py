@@ -241,7 +241,9 @@ class SharedEtcdConnection(asyncio.Protocol):
 
 
 _abandoned: list[SharedEtcdConnection] = []
-"""Connections of the parent, kept in a forked child so that no destructor touches the parent's event loop."""
+"""The etcd connections that this process inherited in a fork. They are kept here so that their destructors never run,
+because those would disturb the parent's event loop.
+"""
 
 
 async def connect(members: ClusterMembers, timeout_s: float) -> SharedEtcdConnection:

@@ -23,14 +23,20 @@ from .state import Operation
 from .target import target_at
 
 RENEW_BATCH = 40
-"""Queues in one transaction. Each takes up to three operations, and etcd accepts 128."""
+"""The maximum number of locks whose leases are renewed in one etcd transaction. Each lock needs up to three
+operations, and etcd allows 128.
+"""
 
 MAX_PUT_BYTES = 1_500_000
 MAX_VALUE_BYTES = 700_000
-"""A put is one request, and etcd accepts 1.5 MiB by default (--max-request-bytes)."""
+"""The maximum size of one stored value, in bytes. A write must fit into one request, together with any extra key-value
+entries. etcd limits requests to 1.5 MiB by default (--max-request-bytes).
+"""
 
 MIN_TTL_S = 2.0
-"""The shortest lease that etcd grants by default. It must outlast an election: it is 1.5 times --election-timeout."""
+"""The shortest lease, in seconds, that etcd grants by default. etcd derives this minimum from 1.5 times its
+--election-timeout, so that leases survive the election of a new Raft leader.
+"""
 
 
 class EtcdEngine:
@@ -50,7 +56,7 @@ class EtcdEngine:
             groups=True,
             survives_restart=True,
             token_survives_failover=True,
-            token_source="the revision that created the claim's key: the cluster's count of changes",
+            token_source="the etcd revision at which the lock request's key was created",
             min_ttl_s=MIN_TTL_S,
             max_value_bytes=MAX_VALUE_BYTES,
             # Each lock is tied to an etcd lease that only its own client can renew, so renewal cannot be
@@ -64,8 +70,8 @@ class EtcdEngine:
     def async_link(self) -> AsyncLink:
         return AsyncEtcdLink(self.target, self._space)
 
-    # The following methods only build requests to etcd. Each request holds a function that is called later with the
-    # client's etcd connections (`link`), and returns the operation to run.
+    # The following methods only build requests, and send nothing. Each lambda is called later with `link`, the client's
+    # connection to etcd. The lambda returns the operation to run.
 
     def ping(self) -> Request[None]:
         return _request("ping", lambda link: _ping())

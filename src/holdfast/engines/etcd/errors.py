@@ -14,7 +14,10 @@ OLDEST = (3, 4)
 _UNIMPLEMENTED = 12
 _TOO_MANY_REQUESTS = 1429
 _PROXY_FAULTS = (_TOO_MANY_REQUESTS, 1502, 1503, 1504)
-"""HTTP statuses, plus 1000, of a proxy that could not reach etcd. It may have passed the request on before."""
+"""The error codes from a proxy that could not get a reply from etcd. The request may still have reached etcd.
+
+Each code is 1000 + an HTTP status, to tell it from gRPC's codes. For example, 1503 stands for HTTP 503.
+"""
 
 
 class EtcdLeaseExpired(Unavailable):
@@ -61,14 +64,20 @@ def reply_of(request: EtcdRequest, call: Http2Call, failure: Exception | None, t
     why = call.text or ("no reply in time" if isinstance(failure, TimeoutError) else str(failure or "no reply"))
     if call.not_done or request.reads:
         return MemberRefused(f"{where} did not answer: {why}")
-    return MemberUnsure(f"{where} did not confirm a request, which may have been executed: {why}")
+    return MemberUnsure(
+        f"{where} did not confirm a request to change data, so the change may or may not have been made: {why}"
+    )
 
 
 _REFUSALS: tuple[tuple[str, type[HoldfastError], str], ...] = (
-    ("requested lease not found", EtcdLeaseExpired, "{where}: the etcd lease of a claim has expired"),
+    ("requested lease not found", EtcdLeaseExpired, "{where}: the etcd lease of a lock request has expired"),
     ("no leader", MemberRefused, "{where} has no leader: a majority of the members is down or cut off"),
     ("not capable", MemberRefused, "{where} is still starting"),
-    ("not supported for learner", MemberRefused, "{where} is a learner: add the cluster's voting members to the URL"),
+    (
+        "not supported for learner",
+        MemberRefused,
+        "{where} is a learner, a non-voting member that cannot serve locks: list the voting members in the URL",
+    ),
     ("too many requests", MemberRefused, "{where} is overloaded"),
     ("invalid auth token", LoginExpired, "{where} requires a new login"),
     ("revision of auth store is old", LoginExpired, "{where} requires a new login"),
@@ -77,8 +86,8 @@ _REFUSALS: tuple[tuple[str, type[HoldfastError], str], ...] = (
     ("user name is empty", Misuse, "{where} requires a login: use etcd://user:password@host"),
     ("user name not found", Misuse, "{where} does not know {who}"),
     ("permission denied", PermissionDenied, (
-        "{where} does not allow this to {who}: its role needs readwrite on all keys that start with 'holdfast/' "
-        "(etcdctl role grant-permission ROLE readwrite holdfast/ --prefix=true)")),
+        "{where} denied permission to {who}: the user's role needs readwrite on all keys that start with "
+"'holdfast/' (etcdctl role grant-permission ROLE readwrite holdfast/ --prefix=true)")),
     ("database space exceeded", EtcdFull, (
         "{where} is full and accepts no new locks: compact and defragment it, or raise --quota-backend-bytes; then "
         "run etcdctl alarm disarm")),
@@ -86,7 +95,9 @@ _REFUSALS: tuple[tuple[str, type[HoldfastError], str], ...] = (
     ("too many operations", Misuse,
         "{where} refuses transactions with so many operations: raise its --max-txn-ops to the default of 128 or more"),
 )  # fmt: skip
-"""A part of etcd's message, the error to raise for it, and that error's text."""
+"""A table that translates etcd's errors to holdfast exceptions. Each row has a phrase to look for in etcd's message,
+the exception class, and the exception's message.
+"""
 
 
 def refused(status: int, message: str, target: EtcdTarget, where: str, wrote: bool) -> HoldfastError:
@@ -101,7 +112,9 @@ def refused(status: int, message: str, target: EtcdTarget, where: str, wrote: bo
     if status == _UNIMPLEMENTED or (status > 1000 and status not in _PROXY_FAULTS):
         return Unsupported(f"{where} does not reply like an etcd server: {message}")
     if wrote and status != _TOO_MANY_REQUESTS:
-        return MemberUnsure(f"{where} did not confirm a request, which may have been executed: {message}")
+        return MemberUnsure(
+            f"{where} did not confirm a request to change data, so the change may or may not have been made: {message}"
+        )
     return MemberRefused(f"{where} refused a request: {message}")
 
 

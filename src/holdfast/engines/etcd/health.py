@@ -77,7 +77,7 @@ def _ask_member(members: ClusterMembers, member: int, timeout_s: float) -> NodeF
     facts: dict[str, str] = {}
     unread: dict[str, str] = {}
     if isinstance(status, PermissionDenied):
-        unread["status"] = f"etcd 3.5 tells it only to administrators, and not to {members.target.who}"
+        unread["status"] = f"etcd 3.5 shows a member's status only to administrators, and not to {members.target.who}"
     else:
         facts |= unwrap(status)
     if isinstance(member_list, HoldfastError):

@@ -13,9 +13,9 @@ _LENGTHS = (
     "65666577666567655677777?;>=LDFDDFFFGFGGGGGHGHHFGHGGGGEFGFGGHFEDFFGGEGFFHEFGGEEFEGFGGDFFFGFFGJJDCFGFI"
     "JJJKKJHICEJKKJKHEEJJLKKKDHDEFEEGFFIIHHJGJKJJKKKKKLKKKKKJ"
 )
-"""The length in bits of each byte's Huffman code, written as that many characters after '0'.
+"""The length in bits of each byte's Huffman code. Each character ``c`` stands for the length ``ord(c) - ord('0')``.
 
-The code is canonical, so the codes themselves follow from their lengths.
+The Huffman code is canonical, so the codes themselves can be computed from their lengths.
 """
 
 

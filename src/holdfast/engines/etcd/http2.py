@@ -29,17 +29,22 @@ _UNPACK_HEAD = struct.Struct(">HBBBI").unpack_from
 _FRAME_BYTES = 16384
 _MAX_STREAM = (1 << 31) - 1
 _FIRST_CALLS = 100
-"""How many calls may be open until the server has sent its own limit."""
+"""The initial limit on concurrent gRPC calls (HTTP/2 streams). The server's own limit
+replaces it, once that is known.
+"""
 
 _WINDOW_BYTES = 1 << 30
-"""How much the server may send on one stream, and on all streams, until more is granted."""
+"""The size of the HTTP/2 flow-control window for received data, in bytes. It applies both to each stream and to
+the connection as a whole.
+"""
 
 _REFUSED_STREAM = 7
 
 _MEASURING_PING = bytes((2, 4, 16, 16, 9, 14, 7, 7))
-"""The contents of a ping that etcd sends with its replies, to measure the connection.
+"""The payload of the HTTP/2 ping that etcd sends along with its replies, to measure the connection.
 
-Its answer waits for the next request: sent at once, these answers would double the packets.
+This client acknowledges such a ping only together with its next request. Acknowledging each one at once would
+double the number of packets.
 """
 
 

@@ -47,10 +47,9 @@ def _view(claim: QueuedClaim, admitted: bool, lease_remaining_s: int) -> ClaimVi
 
 
 def list_turnstiles(state: LinkState, prefix: str) -> Operation[Sequence[Turnstile]]:
-    """Return the locks on etcd that have holders or waiters, sorted by their address, ``kind:name``.
+    """List the locks in etcd that have holders or waiters, sorted by their full name, such as "lock:invoice".
 
-    Only addresses that start with ``prefix`` are included. ``state`` is the client's local state, which
-    gives the namespace to search.
+    Only full names that start with ``prefix`` are included. ``state.space`` is the namespace to search.
     """
     base = b"%bt/" % state.space
     start, end = base, after(base)
@@ -73,10 +72,12 @@ def list_turnstiles(state: LinkState, prefix: str) -> Operation[Sequence[Turnsti
 
 
 def list_page(state: LinkState, prefix: str, start: str) -> Operation[Page]:
-    """Return one page of the locks, semaphores, elections and groups in etcd whose address (``kind:name``) or
-    name starts with ``prefix``.
+    """Return one page of a listing of the locks, semaphores, elections and groups in etcd.
+
+    Only names that start with ``prefix`` are included. For example, both "inv" and "lock:inv" match the lock "invoice".
+
+    Pass '' as ``start`` for the first page. For each later page, pass the previous page's ``next`` attribute.
     """
-    # `start` is '' for the first page, and the `next` attribute of the previous page for each other page.
     base = b"%bt/" % state.space
     operation = get(KeyRange(base + start.encode(), after(base)), keys_only=True, limit=PAGE)
     (reply,) = yield [txn([], [operation], reads=True)]
@@ -89,7 +90,8 @@ def list_page(state: LinkState, prefix: str, start: str) -> Operation[Page]:
             claims.append(kv)
     next_start = ""
     if len(kvs) == PAGE:
-        # The last queue of a full page may be incomplete, so the next page begins with it.
+        # The read hit its limit, so some keys of the last lock may be missing. Leave that lock for the next page. If it
+        # is the only lock on this page, read all its keys now.
         last = next(reversed(queues))
         if len(queues) > 1:
             del queues[last]

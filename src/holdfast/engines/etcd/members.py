@@ -58,8 +58,8 @@ class ClusterMembers:
             self.login = checked(reply)
             return
         if isinstance(reply, PermissionDenied):
-            # Newer etcd releases may show their version only to administrators. So this refusal proves that holdfast
-            # supports the server's version.
+            # The server refused to tell its version. Only newer etcd releases do that, and all of those
+            # are new enough for holdfast.
             self._supported.add(member)
             return
         if (error := too_old(checked(reply), self.names[member])) is not None:
@@ -121,8 +121,8 @@ class MemberAttempts:
         """Return whether the requests that got ``replies`` should be retried, either after logging in again
         or on another etcd server.
         """
-        # `member` is the index of the etcd server that the last attempt went to. `login` is the authentication token
-        # that it used. This method raises an exception once all servers have been tried.
+        # The last attempt went to the etcd server with the index `member`, and sent the authentication token `login`.
+        # This method raises an exception once all servers have been tried.
         errors = [reply for reply in replies if isinstance(reply, HoldfastError)]
         if not errors:
             return False

@@ -5,19 +5,24 @@ prefix, followed by one of these:
 
     c/CAPACITY/SLOT!WEIGHT!TTL_S!A!1   one entry of the queue
     x/ID                               a record that the entry with this id was released
-    w                                  a note to the holders that a non-blocking attempt was refused
-    l                                  the fencing token of the last released entry that had to wait
+    w                                  "wanted": tells the holders that another client tried to get the lock
+    l                                  "last released": the fencing token of a holder that has just left
 
 An entry asks for WEIGHT of the lock's CAPACITY permits. A is 'a' if clients are notified of every change to the queue,
 and '-' otherwise. The final 1 is the version of the storage format.
-
-The value of ``x/ID`` is '1' if the entry was in the queue when it was released, and '0' otherwise. The value of ``w``
-is the highest fencing token among the holders at the time of the refusal.
 
 The etcd revision that created an entry's key is the entry's fencing token. It also determines the order of the queue.
 
 An entry's id is stored in the value. The key has only SLOT, a small number that later entries reuse. The reason is that
 every key that ever existed slows etcd down until its history is compacted.
+
+The value of ``x/ID`` is '1' if the entry was in the queue when it was released, and '0' otherwise.
+
+``w`` is written when a non-blocking attempt is refused, because such an attempt leaves no entry in the queue. Its value
+is the highest fencing token among the holders at that time.
+
+``l`` is written on release, but only by a holder that had waited for the lock. It lets the next waiter confirm that it
+now holds the lock, without reading the whole queue.
 """
 
 from __future__ import annotations
@@ -42,8 +47,9 @@ MIN_SLOTS = 8
 MAX_FREE_SLOTS = 1024
 
 SMALL_CAPACITY = 16
-"""Up to this capacity, a new client reads only the newest entries of a queue, which are enough to see whether it must
-wait."""
+"""The most permits that a lock or semaphore can have and still count as small. A client that joins a small one reads
+only the newest entries of its queue. Those are enough to show that the client must wait.
+"""
 
 
 @lru_cache(maxsize=1 << 14)
@@ -72,8 +78,9 @@ class TurnstileKeys:
         self.wanted = self.base + b"w"
         self.last_released = KeyRange(self.base + b"l")
         self.same_capacity: list[bytes] = []
-        """The conditions that no client in the queue has a different capacity. Empty for a semaphore, whose size may
-        change."""
+        """Encoded conditions for an etcd transaction. They require that all clients in the lock's queue agree with this
+        client on the number of permits. The list is empty for a semaphore, whose size may change.
+        """
         if not turnstile.resizable:
             same = b"%b%d/" % (self.claims.key, turnstile.capacity)
             lower, higher = KeyRange(self.claims.key, same), KeyRange(after(same), self.claims.end)
@@ -81,7 +88,9 @@ class TurnstileKeys:
         self.listing = [get(self.claims, keys_only=True), get(KeyRange(self.wanted))]
         """The etcd operations that read the queue."""
         self.newest = self.listing[0]
-        """The etcd operation that reads the newest entry of the queue, and as many before it as can keep it waiting."""
+        """The etcd operation with which a client reads a lock's queue just after joining it. For a lock with few
+        permits, it reads only the client's own entry, and one earlier entry per permit.
+        """
         if turnstile.capacity <= SMALL_CAPACITY and not turnstile.announces:
             self.newest = get(self.claims, keys_only=True, newest_first=True, limit=turnstile.capacity + 1)
         self._free: list[int] = []
@@ -119,12 +128,12 @@ class TurnstileKeys:
         return slot
 
     def free_slot(self, slot: int, reusable: bool = True) -> None:
-        """Release the number ``slot``, so that a later entry in this lock's queue can use it.
+        """Stop using the number ``slot``. Each entry in a lock's queue has such a number in its etcd
+        key, to make the key unique.
 
-        The etcd key of each entry contains such a number, which makes the key unique.
+        This client keeps the number for a later entry, unless ``reusable`` is false. Pass False if another client
+        turned out to be using the same number.
         """
-        # Clients choose their slot numbers independently, so two may pick the same one. If another client is using this
-        # number, `reusable` is False and the number is not kept for reuse.
         self._used.discard(slot)
         if reusable and len(self._free) < MAX_FREE_SLOTS:
             self._free.append(slot)
@@ -140,14 +149,17 @@ class QueuedClaim(NamedTuple):
     capacity: int
     ttl_s: float
     announces: bool
-    # The etcd revision of the key's last change. A key changes only when it is attached to an etcd lease.
+    # The etcd revision of the key's last change. The only change ever made to such a key is to
+    # attach it to an etcd lease.
     changed: int
     # If the queue was read with etcd's keys-only option, `lease` may be 0 and `value` is empty.
     lease: int
     value: bytes
 
     def details(self) -> Any:
-        """Decode the value of a queue entry that is stored in etcd."""
+        """Parse the JSON that etcd stores for this entry in a lock's queue. Return a dict with the entry's id, owner,
+        payload and time of joining.
+        """
         return json.loads(self.value)
 
 
@@ -197,8 +209,10 @@ class ClaimQueue:
         return self.claims[-1 if turnstile.resizable else 0].capacity if self.claims else 0
 
     def at(self, key: bytes, token: int = 0) -> QueuedClaim | None:
-        """Return the entry of this lock's queue that is stored under the etcd key ``key``, or None if there is none."""
-        # If `token` is not 0, the entry is returned only if that is its fencing token.
+        """Return the entry of this lock's queue that is stored under the etcd key ``key``, or None if there is none.
+
+        If ``token`` is not 0, the entry must also have that fencing token.
+        """
         position = self._positions.get(key)
         if position is None or token not in (0, self.claims[position].token):
             return None
@@ -234,23 +248,23 @@ class ClaimQueue:
         return self.admitted < len(self.claims) or self.is_marked(claim)
 
     def is_marked(self, claim: QueuedClaim) -> bool:
-        """Return whether a lock holder has caused another client's non-blocking attempt to fail.
+        """Return whether another client tried to get the lock without waiting, and was
+        refused, while ``claim`` held it.
 
-        ``claim`` is the holder's entry in the lock's queue.
+        ``claim`` is the holder's entry in the lock's queue. A refused client leaves a mark in etcd, to tell the
+        holders that the lock is wanted.
         """
         return claim.token <= self._marked
 
     def blockers(self, claim: QueuedClaim) -> list[QueuedClaim]:
-        """Return the earlier entries in the lock's queue that prevent the entry ``claim``
-        from being granted the lock.
-        """
+        """Return the earlier requests in the lock's queue that keep the request ``claim`` waiting."""
         # At least one of the returned entries must leave the queue before `claim` can be granted the lock.
         position = self._positions[claim.key]
         weights = (self.claims[other].weight for other in range(position - 1, -1, -1))
         steps = rule.blockers(weights, claim.weight, claim.capacity)
         if not steps and self.admitted < position and not self.partial:
-            # Each request states its own size for the semaphore. This request would fit, but an earlier one with a
-            # smaller size is still waiting, and must not be overtaken.
+            # Clients can disagree on how many permits a semaphore has. By its own count, this client could go ahead.
+            # But an earlier client that assumes fewer permits is still waiting, and must not be overtaken.
             first = self.claims[self.admitted]
             return [first, *self.blockers(first)]
         return [self.claims[position - 1 - step] for step in steps]

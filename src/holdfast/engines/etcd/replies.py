@@ -165,12 +165,12 @@ class WatchResponse(NamedTuple):
     or that keys have changed.
     """
 
-    # `watch` is the id of the watch. `compacted` says that it was canceled because etcd has deleted old revisions.
-
+    # The id of the etcd watch that this message is about.
     watch: int
     revision: int
     created: bool
     canceled: bool
+    # Whether etcd canceled the watch because the old revisions that it needed have been deleted.
     compacted: bool
     reason: str
     events: list[WatchEvent]

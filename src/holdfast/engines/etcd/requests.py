@@ -78,12 +78,15 @@ def created_before(keys: KeyRange, revision: int) -> bytes:
 
 
 def created_at(keys: KeyRange, revision: int) -> bytes:
-    """Build an etcd transaction condition: the key in the range ``keys`` exists and was created at ``revision``."""
+    """Build a condition for an etcd transaction: a key exists and was created at ``revision``. ``keys`` is a range
+    that names just that one key.
+    """
     return _compare(keys, _EQUAL, _CREATE, revision)
 
 
 def changed_at(keys: KeyRange, revision: int) -> bytes:
-    """Build an etcd transaction condition: the key in the range ``keys`` was last changed at ``revision``.
+    """Build a condition for an etcd transaction: a key was last changed at ``revision``. ``keys`` is a range
+    that names just that one key.
 
     A revision of 0 requires that the key does not exist.
     """

@@ -1,12 +1,12 @@
 """One client's record of the locks that it holds or waits for, and of the etcd leases that keep them alive.
 
-Each held or awaited lock is an etcd key. All of a client's keys with the same TTL share one etcd lease. Acquiring or
+Each held or awaited lock is an etcd key. All of a client's locks with the same TTL share one etcd lease. Acquiring or
 releasing a lock then takes a single request, and one request renews all of them. The sharing needs three rules:
 
-* A new key must last for its full TTL. The etcd lease is therefore 25% longer than the TTL. If less than the TTL
-remains, the lease is extended before the key is added. A busy process rarely has to do that.
-* A key that is no longer renewed must go away, even while the lease lives on for other keys. Expired keys are therefore
-deleted before each extension. If nobody extends the lease, all its keys expire with it.
+* A new lock must last for its full TTL, but part of the shared etcd lease has already elapsed. If too little remains,
+the etcd lease is extended first. To make that rare in a busy process, the etcd lease is 25% longer than the TTL.
+* A lock that is no longer renewed must go away, even while the etcd lease lives on for other locks. So the keys of
+expired locks are deleted before each extension. If nobody extends the etcd lease, all its keys expire with it.
 * A client can hand a lock over to another client. The key has an etcd lease of its own during the handover, and then
 moves to a lease of the new client.
 """
@@ -33,10 +33,12 @@ Operation = Generator[Sequence[EtcdRequest], list[Any], T]
 """A generator that yields requests to be sent together, receives their replies, and returns a ``T``."""
 
 TRIES = 8
-"""How often an operation is tried again because other clients changed the keys that it had read."""
+"""The maximum number of attempts for an etcd operation. It is retried when another client
+changes a key that it has read.
+"""
 
 MAX_KEYS = 4096
-"""For how many queues the names of the keys are kept in memory."""
+"""The maximum number of locks whose etcd key names a client caches."""
 
 DELETED_AT_ONCE = 60
 
@@ -68,17 +70,18 @@ class EtcdLease:
         self._check_at = 0.0  # This is the earliest time for the next scan of `claims` for expired locks.
 
     def is_fresh(self, ttl_s: float) -> bool:
-        """Return whether this etcd lease has enough time left for a lock with a TTL of ``ttl_s`` seconds.
+        """Return whether a new lock can be attached to this etcd lease without extending the lease first.
 
-        The time left must be at least ``ttl_s``, and at least 90% of the lease's full length.
+        The lease must have at least ``ttl_s`` seconds left, which is how long the lock must last. Also, no more than
+        10% of the lease's duration may have elapsed.
         """
         return self.end - now() >= max(ttl_s, 0.9 * self.length_s)
 
     def overdue(self) -> list[OwnClaim]:
-        """Return the lock requests on this etcd lease that were not renewed in time.
+        """Return the lock requests that have expired, but whose keys are still attached to this etcd lease.
 
-        Several requests share the lease. While some keep renewing it, etcd also keeps the keys
-        of those that have stopped.
+        Many lock requests share one etcd lease. Renewing any of them keeps all their keys alive, so etcd does not
+        delete the expired ones by itself.
         """
         at = now()
         if at < self._check_at:
@@ -118,7 +121,8 @@ class OwnClaim:
         # etcd watch that has silently stopped reporting changes.
         self.list_at = 0.0
         self.seen = 0  # the latest etcd revision at which this client was known to be waiting for the lock
-        # These are etcd transaction conditions. As long as they are true, this client is still waiting for the lock.
+        # Conditions on the etcd keys of this client and of those ahead of it. If a later check finds them all true,
+        # this client is still waiting, and need not read the lock's whole queue.
         self.waits_if: Sequence[Any] = ()
         # These are etcd transaction conditions. If they hold after the client ahead in the queue has
         # left, this client has the lock.
@@ -138,7 +142,8 @@ class LinkState:
     """
 
     def __init__(self, space: bytes) -> None:
-        # Threads can share these attributes without a mutex, because each change is a single atomic step in CPython.
+        # Threads share this object without a mutex. They only make simple updates, such as setting a dict item,
+        # which are atomic in CPython.
         self.space = space
         # This client's entries in the queues of locks. The dict key is the lock's full name, such as
         # "lock:invoice", and the entry's id.
@@ -235,8 +240,8 @@ class LinkState:
     def extend(self, leases: Sequence[EtcdLease]) -> Operation[None]:
         """Renew the given etcd leases with one keep-alive request.
 
-        Several locks can share one etcd lease, so a renewal would also prolong locks that their holders no longer
-        renew. To prevent that, first delete the etcd keys of such locks.
+        Several locks can share one etcd lease, and some of them may have expired. This method deletes their keys first,
+        so that the renewal does not keep them alive.
         """
         yield from self._delete_overdue(leases)
         sent = now()
@@ -279,11 +284,13 @@ class LinkState:
 
 
 def _delete(own: OwnClaim) -> EtcdRequest:
-    """Build the etcd transaction that deletes ``own``, an expired entry of this client in a lock's queue.
+    """Build the etcd transaction that deletes the key of ``own``, a lock request that this
+    client did not renew in time.
 
-    etcd does not delete the entry by itself while other entries keep their shared etcd lease alive.
+    etcd may not delete the key by itself. The key shares its etcd lease with other lock requests, and their
+    renewals keep that lease alive.
     """
-    # The transaction deletes the key only if it still has this client's etcd lease and token, so it has no effect if
-    # another client has taken over the lock.
+    # Delete the key only if it is still attached to this client's etcd lease, and has not been recreated. Otherwise it
+    # belongs to another lock request by now.
     key = KeyRange(own.key)
     return txn([on_lease(key, own.lease.id), created_at(key, own.token)], [delete(key)])

@@ -285,12 +285,11 @@ class TurnstileOperations:
             return keys, (keys.base, True), [get(keys.claims), keys.listing[1]]
         alone = own.admitted and claim.weight >= turnstile.capacity
         watched = own.wanted or (now() < own.list_at and self.watcher is not None and self.watcher.is_watching(own))
-        # If possible, read only this client's own etcd key. A queue can be long, for example when it lists all live
-        # processes of a group. If each of them read the whole queue, the total cost would be quadratic.
+        # If possible, read only this client's own etcd key. If every client in a long queue read all entries, the
+        # total cost would be quadratic.
         if (alone and watched) or (turnstile.announces and not claim.weight):
             return own.keys, (own.key, False), [get(KeyRange(own.key), keys_only=True)]
-        # An etcd watch can fail silently, so the lock's whole queue must also be read regularly. Read it now, and again
-        # after this client's TTL has passed once more.
+        # An etcd watch can fail silently, so read the lock's whole queue now, and again in `claim.ttl_s` seconds.
         own.list_at = now() + claim.ttl_s
         return own.keys, (own.keys.base, False), own.keys.listing
 
@@ -318,11 +317,12 @@ class TurnstileOperations:
 
 def _enter(keys: TurnstileKeys, key: bytes, claim: Claim, lease: EtcdLease, seen: int | None) -> EtcdRequest:
     """Return the etcd request that adds an entry to the queue of a lock."""
-    # The transaction fails if `key` already exists. It also fails if the request is stale: a key called a tombstone
-    # records that the client has since released the lock or given up.
+    # The transaction fails if `key` already exists. It also fails if it arrives late, after the client has released or
+    # canceled this lock request. The key `tombstone` exists in that case.
     own, tombstone = KeyRange(key), keys.tombstone(claim.id)
-    # A blocking attempt (`seen` is None) requires that all queued clients agree on the lock's number of permits.
-    # A non-blocking attempt requires that nobody has joined the queue since the etcd revision `seen`.
+    # A blocking attempt (`seen` is None) joins only if all queued clients use the same capacity for the lock. A
+    # non-blocking attempt must never end up waiting. It saw that the lock was available at the etcd revision `seen`, so
+    # it joins only if nobody else has joined since.
     others = keys.same_capacity if seen is None else [created_before(keys.claims, seen + 1)]
     value = b'{"id":%b,"owner":%b,"payload":"%b","entered_at":%.3f}' % (
         _json(claim.id), _json(claim.owner), base64.b64encode(claim.payload), wall(),

@@ -49,7 +49,7 @@ class ClaimWatcher:
         self._loop = loop
         self._loop_thread = threading.get_ident() if loop.is_running() else 0
         self._watches = KeyWatches(calls, loop)
-        # Maps the address of each watched queue, such as a group's, to the etcd watch that reports its changes.
+        # The etcd watches that report every change to a lock's queue, keyed by the lock's full name.
         self._turnstiles: dict[str, KeyWatch] = {}
         self._checks = ClaimChecks(state, calls, loop, self._on_result)
         state.stop_watching = lambda own: self._on_loop(self._end_watches, own) if own.watches else None
@@ -101,8 +101,9 @@ class ClaimWatcher:
     def _on_deletion_for_first(
         self, own: OwnClaim, blocker: bytes, admitted_if: Sequence[KeyCondition]
     ) -> WatchCallback:
-        # The first waiter gets the lock when the key `blocker` is deleted, but only if its own key still exists then.
-        # It therefore watches both keys with a single watch, because etcd orders events only within one watch.
+        # This client is next in line, and `blocker` is the key of the client ahead. When that key is deleted, this
+        # client gets the lock, unless its own key was deleted first. etcd orders events only within one watch, so a
+        # single watch covers both keys.
         check = self._on_deletion(own, blocker, admitted_if)
 
         def on_events(events: list[WatchEvent] | None) -> None:
@@ -119,7 +120,9 @@ class ClaimWatcher:
     # The following methods watch locks that this client already holds.
 
     def watch_admitted(self, own: OwnClaim, queue: ClaimQueue) -> None:
-        """Watch a lock that this client holds, and notify the client if another one wants the lock or if it is lost."""
+        """Watch a lock that this client holds. Notify this client when it loses the lock, or when
+        somebody else wants the lock.
+        """
         if not own.wanted and not own.keys.turnstile.announces and own.keys.base not in own.watches:
             self._on_loop(self._watch_admitted, own, queue)
 
@@ -195,9 +198,11 @@ class ClaimWatcher:
     # The following methods watch a whole queue, and report every client that joins or leaves it.
 
     async def watch(self, turnstile: Turnstile, timeout_s: float) -> None:
-        """Notify this client from now on whenever a client joins or leaves the queue ``turnstile``.
+        """Subscribe to changes in the queue of the lock ``turnstile``. This client is then notified whenever anybody
+        joins or leaves the queue.
 
-        Return once no change can be missed. Raises `Unavailable` if that takes longer than ``timeout_s``.
+        Return once etcd has confirmed the subscription. Raises `Unavailable` if that takes longer
+        than ``timeout_s`` seconds.
         """
         address = turnstile.address
         watch = self._turnstiles.get(address)

@@ -1,8 +1,8 @@
 """Watches on etcd keys. All watches of a client share one connection and one gRPC stream.
 
-Each watch starts at the revision at which its keys were read. After a reconnect, it resumes from the last
-revision that it reported. etcd may have compacted its history in the meantime, so the watch's callback is also
-told to read the keys again.
+Each watch starts at the revision at which its keys were read. After a reconnect, it resumes from the last revision that
+it reported. Events can be lost then, if etcd has compacted its history. So after every reconnect, the watch's callback
+is told to read the keys again.
 """
 
 from __future__ import annotations
@@ -30,10 +30,16 @@ WatchCallback = Callable[[list[WatchEvent] | None], None]
 
 CONNECT_S = 5.0
 PING_S = 10.0
-"""How long the connection may be silent before a ping, and how long its reply may take. etcd refuses more pings."""
+"""The seconds between two keep-alive pings to etcd. etcd refuses more frequent pings. If nothing at all arrives between
+two pings, the connection counts as dead.
+"""
 
 MAX_REVISION = 1 << 62
-"""Higher than every revision. Used if a proxy did not say from which revision it watches."""
+"""A number that is higher than every etcd revision.
+
+It stands in for a watch's starting revision if a proxy in front of etcd does not report that. The client then assumes
+that the watch may have missed changes at any revision.
+"""
 
 
 class KeyWatch:
@@ -71,13 +77,14 @@ class KeyWatch:
 
     @property
     def _starts_from_now(self) -> bool:
-        # The first time that a deletions-only watch is started, it begins at etcd's current revision. If it began at a
-        # past revision, etcd could deliver its events up to 100 ms late.
+        # etcd serves a watch that starts at a past revision from a periodic catch-up loop, which delays events by up to
+        # 100 ms. Waiting clients watch for deletions to learn that a lock is free. So such a watch starts at the
+        # current revision, unless it is being resumed.
         return self.deletes_only and self._starts == 1
 
     def on_started(self, revision: int) -> None:
         """Process etcd's message that the watch has started."""
-        # Events may have been missed if the watch was restarted, or if it started later than requested. The
+        # Events may have been missed if the watch was restarted, or if it began at a later revision than requested. The
         # callback is then called with None.
         from_now, restarted = self._starts_from_now, self._starts > 1
         missed = restarted or (from_now and not 0 < revision < self.revision)
@@ -219,7 +226,7 @@ class KeyWatches:
         old_id = watch.id
         self._send(lambda: unwatch(old_id))
         del self._watches[old_id]
-        # etcd refuses a second watch with the same id until the first watch is canceled.
+        # Use a new id, because etcd refuses to reuse the old one until it has finished canceling the old watch.
         watch.id, watch.revision = next(self._ids), 0
         self._watches[watch.id] = watch
         watch.callback(None)

@@ -152,7 +152,10 @@ class AsyncPostgresLink:
             async with asyncio.timeout(timeout_s):
                 await self._connecting_signals.acquire()
         except TimeoutError:
-            why = f"no connection for signals to PostgreSQL at {self._target.where} in {timeout_s:.1f} s"
+            why = (
+                f"could not open the LISTEN/NOTIFY connection to PostgreSQL at {self._target.where} within "
+                f"{timeout_s:.1f} s"
+            )
             raise Unavailable(why) from None
         try:
             return await asyncio.to_thread(connect, max(0.001, until - monotonic()))
@@ -168,7 +171,8 @@ class AsyncPostgresLink:
 
     def _probe(self, channel: str | None, timeout_s: float) -> bool:
         """Return whether this client's connection goes through a pooler such as PgBouncer."""
-        # Also send a notification on `channel`, unless it is None. This method is called from another thread.
+        # If `channel` is given, send an empty notification on it, so that the caller can test whether notifications
+        # arrive. This method runs outside the event loop's thread, so it hands the work to the loop.
 
         async def probe() -> bool:
             shared = await self._connected(timeout_s)

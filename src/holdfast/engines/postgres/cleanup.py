@@ -1,8 +1,8 @@
-"""Deleting obsolete rows from holdfast's PostgreSQL tables. Every active client deletes a few from time to time.
+"""Deletes obsolete rows from holdfast's PostgreSQL tables. Every active client deletes a few from time to time.
 
-Each lock has a row that stores its last fencing token. The row is deleted an hour after the lock's last use. New
-tokens come from the server's clock, so by then they are higher than the deleted one. This fails only if the clock is
-set back by more than an hour.
+Each lock has a row that stores its last fencing token. The row is deleted an hour after the lock's last use. Tokens
+must keep rising even after that. They do, because they are timestamps from the server's clock. The only exception is a
+clock that is set back by more than an hour.
 """
 
 from __future__ import annotations
@@ -18,22 +18,26 @@ from .schema import INT8, Statement, rows_of
 log = get_logger("holdfast.postgres")
 
 EVERY_S = 60.0
-"""Seconds between two cleanups of one client. The first comes at a random time, so short-lived clients help, too."""
+"""How often each client deletes obsolete rows from PostgreSQL, in seconds. A client's first cleanup comes at a random
+time, so that short-lived clients also do some of the work.
+"""
 
 MAX_FACTOR = 16
 """While cleanups find nothing, the time between them doubles, up to this multiple of `EVERY_S`."""
 
 AGAIN_S = 1.0
-"""Seconds until the next cleanup if most of the rows that the last one examined had to be deleted."""
+"""The shorter pause, in seconds, after a cleanup that found mostly obsolete rows. More such rows
+are then likely to remain.
+"""
 
 TIMEOUT_S = 1.0
-"""Seconds that one cleanup may take."""
+"""The timeout, in seconds, for deleting one batch of obsolete rows from PostgreSQL."""
 
 BATCH = 100
 """How many queues one cleanup examines."""
 
 ANYWHERE = -1
-"""Given in place of the id of a queue, this starts a cleanup at a random queue."""
+"""A special row id. It makes the search for obsolete rows in PostgreSQL start at a random lock's row."""
 
 _NOW = "(date_part('epoch', now()) * 1000000)::bigint"
 _HOUR_AGO = f"{_NOW} - 3600000000"

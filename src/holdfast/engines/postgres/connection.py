@@ -31,7 +31,11 @@ SQLSTATE = pq.DiagnosticField.SQLSTATE
 
 READ_COMMITTED = b"BEGIN ISOLATION LEVEL READ COMMITTED"
 CATALOG_FIRST = b"SET LOCAL search_path TO pg_catalog"
-"""These two start a call's transaction where a pooler's sessions have other defaults, which must not be changed."""
+"""The SQL that makes PostgreSQL look up names in pg_catalog, for the current transaction only.
+
+It is sent after `READ_COMMITTED`. Behind a connection pooler, sessions are shared with other programs, so holdfast must
+not change their settings permanently.
+"""
 
 Call = tuple[Statement, Sequence[bytes | None]]
 
@@ -65,14 +69,22 @@ class PostgresConnection:
         self.pooled = False
         self._always_begins = False
         self.has_turns = True
-        """Whether the schema has the functions for turn locks."""
+        """Whether the database has holdfast's SQL functions that let a waiting client block until the client ahead of
+        it leaves. They use PostgreSQL advisory locks; see turns.sql.
+        """
         self.turn: TurnLock | None = None
-        """The turn lock that this connection's session holds."""
+        """The PostgreSQL advisory lock that this connection holds while its client is in a lock's queue, or None. The
+        next client in the queue blocks on that advisory lock, and wakes when it is released.
+        """
         self.turn_is_over = False
-        """Whether to release the turn lock at the next opportunity."""
+        """Whether to release `turn` at the next opportunity. That is the PostgreSQL advisory lock on which the
+        next waiting client blocks.
+        """
         self._late: list[Any] = []
         self.waiters: deque[Any] = deque()
-        """For each call without a reply, in the order of sending, the object that was given to `send`."""
+        """One item for each query that still awaits its reply, oldest first. Each item is the ``waiter`` argument of
+        `send`, by which the caller recognises its reply.
+        """
         self._statements: dict[str, bytes] = {}
         self._results: list[Any] = []
         # Keep a reference to psycopg's connection, because psycopg warns if an open connection is garbage-collected.
@@ -277,7 +289,9 @@ class PostgresConnection:
         self.pg.pipeline_sync()
 
     def unknown_outcome(self, reason: object) -> OutcomeUnknown:
-        """Return the exception for an unanswered call, which may have been executed."""
+        """Return the exception for a call that PostgreSQL did not answer. Such a call may or
+        may not have been executed.
+        """
         return OutcomeUnknown(
             f"the outcome of a call to PostgreSQL at {self.where} is unknown: {' '.join(str(reason).split())}"
         )
@@ -357,7 +371,9 @@ class PostgresConnection:
 
 
 _abandoned: list[PostgresConnection] = []
-"""References that keep destructors from running in a forked child: they would end the parent's sessions."""
+"""The PostgreSQL connections that this process inherited in a fork. They are kept here so that they are never
+garbage-collected, which would end the parent's sessions.
+"""
 
 
 def abandon(connection: PostgresConnection) -> None:

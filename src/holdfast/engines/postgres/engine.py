@@ -50,16 +50,18 @@ CAPABILITIES = Capabilities(
     groups=True,
     survives_restart=True,
     token_survives_failover=True,
-    token_source="the server's clock in µs, or the turnstile's last token + 1",
+    token_source="fencing tokens are the server's clock in µs, or the lock's last token + 1 if that is higher",
     min_ttl_s=0.05,
     max_value_bytes=64 << 20,
 )
 
 RENEW_BATCH = 50
-"""How many leases one call renews. The call locks the rows of all their queues until its end."""
+"""The maximum number of leases to renew in one transaction. The table rows of all those locks
+stay locked until it commits.
+"""
 
 PAGE = 1000
-"""How many queues one page of a listing examines."""
+"""Locks are listed page by page. This is the maximum number of locks to read from the database for one page."""
 
 _STATES = {b"%d" % state: state for state in State}
 _TRUE, _FALSE = b"t", b"f"
@@ -296,8 +298,8 @@ def _cell_snapshot(rows: Sequence[BinaryRow]) -> CellSnapshot:
         return CellSnapshot()
     head = rows[0]
     return CellSnapshot(
-        # The query returns a main value and a dictionary, one item per row. The main value has no key,
-        # and comes first if it exists.
+        # The rows hold one stored record, which consists of a main value and some key-value entries. The main value, if
+        # there is one, is in the first row and has no key.
         value=head.data(4) if head.data(3) is None else None,
         version=head.number_at(0),
         token=head.number_at(1),

@@ -11,13 +11,19 @@ WRONG_ISOLATION = "HF001"
 """The SQLSTATE that the functions of the schema raise under any isolation level but READ COMMITTED."""
 
 ROLLED_BACK = ("40001", "40P01")
-"""Serialization failure and deadlock: the server expects that the same call is sent again."""
+"""The SQLSTATE codes for a serialization failure and a deadlock. The transaction was rolled
+back, and should be retried.
+"""
 
 SCHEMA_MISSING = ("3F000", "42P01", "42883")
-"""The schema, a table or a function does not exist: it was dropped after this client connected."""
+"""The SQLSTATE codes for a missing schema, table or function. They mean that holdfast's schema was dropped
+after this client connected.
+"""
 
 CONNECTION_ENDED = ("57P01", "57P02", "57P03", "57P05")
-"""The server ends the connection: it shuts down, crashed, is starting, or the session was idle for too long."""
+"""The SQLSTATE codes with which the server closes a connection: shutdown, crash, startup in
+progress, and idle session timeout.
+"""
 
 
 def grants(schema: str, role: str) -> str:
@@ -45,11 +51,18 @@ def may_not_create(schema: str, role: str, database: str, text: str) -> Misuse:
 
 
 def server_error(state: str, text: str, where: str, grant_commands: str) -> HoldfastError:
-    """Return the exception for an error of the PostgreSQL server. ``state`` is its SQLSTATE code."""
+    """Return the holdfast exception that matches a PostgreSQL error.
+
+    ``state`` is the error's SQLSTATE code, and ``text`` is its message. ``where`` is the server's address.
+    ``grant_commands`` tells the user which GRANT statements to run, and is shown only if privileges are missing.
+    """
     if state == "25006" or (state == "0A000" and "recovery" in text) or (state == "55000" and "recovery" in text):
         return read_only(where, text)
     if state == "42501":
-        return Misuse(f"PostgreSQL at {where} forbids what holdfast needs: {text}; {grant_commands}")
+        return Misuse(
+            f"PostgreSQL at {where} forbids an operation because this role lacks a privilege: {text}; to fix "
+            f"this, {grant_commands}"
+        )
     if state[:2] == "28":
         return Misuse(f"PostgreSQL at {where} refused the user or password: {text}")
     if state == "3D000":

@@ -34,7 +34,11 @@ STATE_NAMES = ("in_recovery", "connections", "idle_in_transaction_s", "standbys"
 
 
 class _UncheckedConnection(PostgresConnection):
-    """A connection to a PostgreSQL server for reading its settings. It creates no schema and accepts any server."""
+    """A connection for reading the settings of a PostgreSQL server.
+
+    Unlike an ordinary connection, it also accepts read-only servers such as standbys, and it does
+    not create holdfast's schema.
+    """
 
     def _check_server(self, until: float) -> None:
         return
@@ -135,7 +139,6 @@ def _schema(queries: _HealthQueries, schema: str, says: dict[str, str]) -> None:
     """Check whether holdfast's schema exists in the PostgreSQL database, and which privileges the current role has on
     it. Add the findings to the dict ``says``.
     """
-    # The results are added to `says`, the dict of facts about the server that `holdfast doctor` evaluates.
     ((stands, creates),) = queries.rows(
         "SELECT EXISTS (SELECT FROM pg_catalog.pg_class JOIN pg_catalog.pg_namespace ON pg_namespace.oid = relnamespace"
         f" WHERE nspname = '{schema}' AND relname = 'meta'),"

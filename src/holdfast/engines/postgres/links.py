@@ -22,8 +22,11 @@ from .turns import PostgresPool, TurnWait, TurnWaits
 T = TypeVar("T")
 
 MAX_CONNECTIONS = 8
-"""Open connections for the calls of one process. By default a server allows 100, and calls are short. Renewals may open
-more, since they must not wait."""
+"""The maximum size of a process's connection pool.
+
+A few connections are enough, because queries are short, and by default PostgreSQL accepts only 100 connections. Lease
+renewals may exceed the limit, because they must not wait.
+"""
 
 
 class PostgresLink:
@@ -74,11 +77,11 @@ class PostgresLink:
         raise AssertionError("unreachable")
 
     def _enter(self, request: Request[T], turn: TurnWait, until: float) -> T:
-        """Send ``request``, which adds this client to a lock's queue, and return its result. ``until`` is the deadline.
+        """Send ``request``, which adds this client to a lock's queue, and return the result. ``until`` is the deadline.
 
-        If the client has to wait, it tries to keep the connection, and stores it in ``turn``. That
-        connection then blocks on a PostgreSQL advisory lock held by the client ahead in the queue. It wakes
-        as soon as that client leaves.
+        ``turn`` records the state of the calling thread's wait for the lock. If the lock is taken, the connection is
+        stored there where possible, and stays out of the pool. The connection then blocks on a PostgreSQL advisory lock
+        until the client ahead leaves the queue.
         """
         try:
             with (borrowed := _BorrowedConnection(self._pool, until)) as connection:
@@ -181,7 +184,9 @@ class _BorrowedConnection:
     ) -> None:
         self._pool, self._until, self._taken, self._waits = pool, until, taken, waits
         self.is_kept = False
-        """Whether another object will give the connection back."""
+        """Set this to True to keep the connection after the ``with`` block. The caller must then
+        return it to the pool later.
+        """
 
     def __enter__(self) -> PostgresConnection:
         self._connection = self._taken or self._pool.take(_left_s(self._until), waits=self._waits)

@@ -28,13 +28,19 @@ from .target import Postgres
 log = get_logger("holdfast.postgres")
 
 PING_S = 5.0
-"""After so long without a notification the connection is tested by a query, which may take as long."""
+"""After this many seconds without a notification, the listener tests its connection with a query. This is also
+the timeout of that query.
+"""
 
 CONNECT_S = 5.0
 """How long one attempt to reconnect may take."""
 
 Probe = Callable[[str | None, float], bool]
-"""``probe(channel, timeout_s)`` notifies a channel, unless that is None, and returns whether a pooler is in use."""
+"""The type of a function ``probe(channel, timeout_s)`` that runs two tests on a client's connection to PostgreSQL.
+
+It returns whether the connection goes through a pooler such as PgBouncer. If ``channel`` is not None, it also sends a
+test notification there, so that the caller can check that notifications arrive.
+"""
 
 
 def signals_of(payload: str, address: str | None) -> list[Signal]:
@@ -147,16 +153,16 @@ class PostgresListener:
         if target.is_asynchronous:
             raise Unsupported(
                 "holdfast receives PostgreSQL notifications in a thread, which cannot call an async "
-                "connection function: pass a URL, a pool or a non-async function instead, or also set "
-                "listen_url="
+                "connection function: replace the function with a URL, a pool or a non-async function, or "
+                "keep it and pass the server's URL as listen_url="
             )
         connection = PostgresConnection(target, max(0.05, until - monotonic()), made)
         try:
             if self.target.ends_with_connection:
                 if connection.pooled:
                     raise Unsupported(
-                        "the option ends_with_connection needs a connection to the server itself, not "
-                        "through a connection pooler: give its URL as listen_url="
+                        "the option ends_with_connection needs a direct connection to the server, but this "
+                        "one goes through a connection pooler: give the server's own URL as listen_url="
                     )
                 connection.query(f"SELECT \"{self.target.schema}\".tie('{self._inbox}')", until)
             with self._changed:

@@ -18,7 +18,9 @@ from .schema import rows_of
 T = TypeVar("T")
 
 ATTEMPTS = 5
-"""How often a call is sent at once if the server rolls it back in favour of another transaction."""
+"""The maximum number of attempts for a call that PostgreSQL rolls back because of a deadlock
+or a serialization failure.
+"""
 
 
 class PostgresReplies:
@@ -26,9 +28,10 @@ class PostgresReplies:
 
     def __init__(self) -> None:
         self.begins = False
-        """Whether calls are sent between BEGIN and COMMIT, which set their isolation level.
+        """Whether to wrap each call in an explicit transaction, in order to set its isolation level to READ COMMITTED.
 
-        That costs time. It is needed if a pooler's sessions have another default isolation, which must not be changed.
+        That is slower, so it is turned on only when needed. It is needed behind a connection pooler whose sessions
+        default to another level. Those sessions are shared, so holdfast must not change their default.
         """
 
     def parse(self, request: Request[T], reply: Any, connection: PostgresConnection) -> T:

@@ -60,7 +60,11 @@ PAGE = Statement(
     FROM (SELECT * FROM @schema@.turnstile WHERE address > $1 AND address < $2 ORDER BY address LIMIT $3) t,
       @schema@.now_us() now_us ORDER BY address""",
 )
-"""Lists the next queues after an address. The last column says whether a client is in the queue now."""
+"""The query for one page of a list of locks. It returns up to $3 locks, sorted by name, starting after the
+name $1 and ending before $2.
+
+The last column says whether any client currently holds or waits for the lock.
+"""
 OPEN = Statement("open", (BYTEA, BYTEA, INT8, BYTEA, INT8), rows=True)
 PUT = Statement(
     "put", (BYTEA, BYTEA, INT8, BYTEA, INT8, INT8, BYTEA, BYTEA, TEXTS, BYTEAS, BYTEAS), rows=True
@@ -73,9 +77,11 @@ READ_ENTRIES = Statement(
     sql="SELECT c.version, c.token, c.claim, e.key, e.value FROM @schema@.cell c"
     " LEFT JOIN @schema@.entry e ON e.cell = c.id AND ($2 OR e.key = ANY ($3)) WHERE c.name = $1",
 )
-"""Reads a cell without its value, which the function ``read`` always fetches.
+"""The query that reads only the key-value entries of a stored record. It skips the record's main value,
+unlike the statement `READ`.
 
-Each row has the cell's version, token and claim, and then one entry.
+There is one row per entry. Each row starts with the record's version, its writer's fencing token, and the id of
+that writer's lock request.
 """
 DROP = Statement("drop", (BYTEA,))
 PING = Statement("now_us", ())
@@ -87,7 +93,11 @@ AWAIT_TURN = Statement("await_turn", (BYTEA, TEXT))
 PASS_ON = Statement("pass_on", (BYTEA, BYTEA, BOOL, INT8, INT8, INT8))
 UNLOCK = Statement("unlock", (INT8, INT8), sql="SELECT pg_catalog.pg_advisory_unlock($2 # ($1 << 51))")
 TURNS = (ENTER_IN_TURN, AWAIT_TURN, PASS_ON)
-"""The statements for turn locks, which the file turns.sql explains. A schema of the first release lacks them."""
+"""The statements that let a waiter block on a PostgreSQL advisory lock until the client ahead of it
+leaves the queue. See turns.sql.
+
+They do not work on a schema that the first version of holdfast created.
+"""
 
 
 def array(element: int, values: Sequence[bytes]) -> bytes:
@@ -155,7 +165,9 @@ def is_current(schema: str) -> str:
 
 
 _NEWEST = "pass_on(bytea,bytea,boolean,bigint,bigint,bigint)"
-"""The function that was added last."""
+"""The signature of the newest stored function in holdfast's schema. A database that lacks this
+function has an outdated schema.
+"""
 
 
 def _has_sizes(schema: str) -> str:

@@ -52,8 +52,8 @@ class SignalSource:
         self._target = target
         self._inbox = inbox
         self._probe = probe
-        # Never take this mutex in the main thread, where a signal handler could deadlock on it. Run such code in a
-        # helper thread, by passing it to `in_own_thread`.
+        # Never take this mutex in the main thread, where a signal handler could deadlock on it. Pass any function that
+        # takes the mutex to `in_own_thread`, which runs it in a helper thread.
         self._lock = threading.Lock()
         self._listener: PostgresListener | None = None
         self._poller: SignalPoller | None = None
@@ -165,11 +165,11 @@ class SignalSource:
                 )
 
     def note(self, request: Request[Any], outcome: Any) -> None:
-        """Update the set of locks that this client holds or waits for, after a ``request`` to join or leave a lock's
-        queue has returned ``outcome``.
+        """Keep track of the locks that this client holds or waits for. Call this with each finished
+        ``request`` and its ``outcome``.
 
-        The set is kept only if the option ``ends_with_connection`` is on. With that option, the client loses these
-        locks when its notification connection breaks.
+        This matters only with the option ``ends_with_connection``. The client then loses those locks if the connection
+        on which it runs LISTEN breaks.
         """
         if self._target.ends_with_connection and request.op in ("enter", "leave"):
             claim = request.body[1][1].decode()

@@ -52,7 +52,8 @@ class Postgres:
             ends_with_connection = _parse_bool(options.get("ends_with_connection", str(ends_with_connection)))
         if not _IDENTIFIER.fullmatch(schema) or schema.lower().startswith("pg_"):
             raise Misuse(
-                f"schema= must be a plain name (at most 63 letters, digits and _, not pg_…), not {shown(schema)}"
+                f"schema= must be a plain name, not {shown(schema)}: use at most 63 letters, digits and "
+                "underscores, and do not start with a digit or with pg_"
             )
         self.schema = schema
         self.ends_with_connection = ends_with_connection

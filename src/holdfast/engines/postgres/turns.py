@@ -24,11 +24,15 @@ from .connection import ERROR, Call, PostgresConnection, TurnLock
 from .schema import AWAIT_TURN, ENTER_IN_TURN, PASS_ON, UNLOCK
 
 WAIT_S = 0.9
-"""How long a client waits for a turn lock. After that it is notified, because a waiting session keeps the server from
-removing dead rows, and after 1 s the server may log the wait."""
+"""The longest time, in seconds, that a waiting client blocks on a PostgreSQL advisory lock. It then goes on
+waiting through LISTEN/NOTIFY.
+
+The time is short because a blocked query keeps PostgreSQL from removing dead rows. The server may also log any
+lock wait that exceeds 1 s.
+"""
 
 UNLOCK_S = 1.0
-"""Seconds that it may take to release a turn lock."""
+"""The timeout, in seconds, for the query that releases a PostgreSQL advisory lock."""
 
 _SIGNALS = {b"a": (model.ADMITTED,), b"b": (model.WANTED, model.ADMITTED)}
 
@@ -55,11 +59,9 @@ class PostgresPool(ConnectionPool[PostgresConnection]):
 
 
 def release_turn_lock(connection: PostgresConnection) -> Call:
-    """Return the SQL call that releases the PostgreSQL advisory lock held by ``connection``, and record that the
-    connection no longer holds it.
+    """Return the SQL statement and parameters that release the PostgreSQL advisory lock held by ``connection``.
 
-    This advisory lock is called a turn lock, because the next client in a lock's queue blocks
-    on it until its turn comes.
+    The caller must send the statement, because ``connection`` is already marked as no longer holding that lock.
     """
     lock = connection.turn
     assert lock is not None
@@ -79,27 +81,30 @@ class TurnWait:
         self.thread = threading.get_ident()
         self.claim = b""
         self.connection: PostgresConnection | None = None
-        """The connection on which the server waits. It is not in the pool."""
+        """The connection whose query blocks until this thread's turn comes. It is kept out of the pool meanwhile."""
         self.reader: object = None
-        """The mailbox of the waiting thread, once it has begun to wait."""
+        """The object through which this thread receives notifications about the lock. It is None until
+        the thread starts to wait.
+        """
 
 
 class TurnWaits:
     """A helper that lets a thread wait in a lock's queue by blocking on a PostgreSQL advisory lock.
 
     The client just ahead in the queue holds that advisory lock, so a release wakes only the next client. The waiting
-    thread reads the server's answer itself, through the methods of the `SignalReading` protocol.
+    thread reads from the connection directly, so no background thread has to wake it.
     """
 
     def __init__(self, pool: PostgresPool) -> None:
         self.deliver: Deliver = lambda signal: None
         self._pool = pool
-        # Only one thread at a time may wait for an advisory lock. Its `TurnWait` is stored here under the key "". A
-        # dict is used because `setdefault` is atomic: if several threads try at once, exactly one succeeds.
+        # Only one of this client's threads at a time may block on an advisory lock. This dict holds the
+        # state of that thread's wait, under the key "". Threads compete for the key with the atomic
+        # `setdefault`, so exactly one wins.
         self._turns: dict[str, TurnWait] = {}
         self._threads = threading.local()
-        # The id of the thread that has just woken up and is running the `deliver` callback, or 0. That
-        # thread needs no further wake-up.
+        # While a thread passes a lock notification to the callback `self.deliver`, this is the thread's id. Otherwise
+        # it is 0. Such a thread is already awake, so there is no need to wake it.
         self._delivering = 0
         # These connections are busy with an abandoned query: it is still waiting for an advisory lock on the server,
         # although the client has given up.
@@ -127,15 +132,15 @@ class TurnWaits:
         address, claim, _, _, ttl, _, _, inbox, _, owner, payload = call[1]
         calls: list[Call] = [(ENTER_IN_TURN, (address, claim, ttl, inbox, owner, payload))]
         if connection.turn is not None:
-            # A queued client holds a PostgreSQL advisory lock, which the client behind it waits for. This connection
-            # still has one from an earlier request, and may hold only one at a time. Release it first; the earlier
-            # request does not depend on it.
+            # A connection may hold only one PostgreSQL advisory lock at a time, so first release the one left
+            # from an earlier lock request. That is safe: advisory locks only serve to wake waiters, and do
+            # not decide who holds a lock.
             calls.insert(0, release_turn_lock(connection))
         reply = connection.exchange(calls, timeout_s, last=(AWAIT_TURN, (address, b"%d" % (WAIT_S * 1000))))[-1]
         if not _waits_for_turn(_text(reply)) and not connection.closed:
-            # This client does not have to wait, or the request failed. But `AWAIT_TURN` was sent in the same
-            # pipeline, so its result still arrives. Discard it, or a later wait on this connection could mistake
-            # it for a grant of the lock.
+            # This client does not have to wait, or the request failed. But the query that waits for the lock,
+            # `AWAIT_TURN`, has already been sent. Read and discard its result, or the next waiter on this connection
+            # would take that result for its own.
             connection.finish(UNLOCK_S)
         return reply
 
@@ -163,8 +168,8 @@ class TurnWaits:
         claim = call[1][1]
         turn = self._turns.get("")
         if turn is not None and turn.claim == claim and turn.reader is None:
-            # The lock request is being withdrawn before any thread began to wait for it, so clean up its wait here.
-            # Otherwise the waiting thread does the cleanup when it stops.
+            # The lock request is being withdrawn, and no thread has started to wait for it. Normally the waiting thread
+            # discards `turn` when it is done. There is no such thread, so discard it here.
             self.forget(turn)
         for connection in self._pool:
             if connection.turn is not None and connection.turn.claim == claim:
@@ -211,8 +216,9 @@ class TurnWaits:
         if result is not None and turn is not None and connection is not None:
             turn.connection = None
             self._pool.give_back(connection)
-            # The query that waited for the lock has returned, so report the outcome. If the lock was not granted,
-            # report `NUDGE`. The thread then asks the server for its status, and goes on waiting through LISTEN/NOTIFY.
+            # The blocking query has returned, so tell the waiting thread whether it got the lock. If it did not, for
+            # example after a timeout, send `NUDGE`, which means "ask the server again". The thread then goes on
+            # waiting through LISTEN/NOTIFY.
             self._delivering = threading.get_ident()
             try:
                 for kind in _SIGNALS.get(_text(result), (model.NUDGE,)):

@@ -166,7 +166,8 @@ class AsyncQuorumLink:
 
     async def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         raise Unsupported(
-            "the quorum engine has no groups (lists of live processes), so changes of membership cannot be watched"
+            "the quorum engine has no groups, so processes cannot be watched as they join or leave: for "
+            "group membership, use another backend, such as a single Redis server"
         )
 
     async def unwatch(self, turnstile: Turnstile) -> None:

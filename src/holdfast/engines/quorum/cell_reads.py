@@ -6,8 +6,9 @@ minority may have newer content, from a write that was never confirmed.
 If no majority agrees, the reader first copies the newest content to more servers, until a majority has it. No later
 read can then return older content. This is the write-back of Attiya, Bar-Noy and Dolev.
 
-A server refuses the copy if a later writer has taken over the cell, because that writer may have
-started from different content.
+Only the holder of a lock may write a cell, and each new holder first registers with the servers. A server
+refuses the reader's copy if a newer holder has registered there. That holder may have read different content,
+and may be building on it.
 
 The functions here do no I/O. They are generators that yield requests, as the module `rounds` describes.
 """
@@ -35,15 +36,19 @@ from .rounds import (
 )
 
 SETTLE_S = 0.15
-"""How long a read waits for all nodes if a majority did not have the same content, and copying the newest one
-failed."""
+"""The timeout, in seconds, for the second attempt to read a replicated value.
+
+A second attempt is made if the Redis servers disagree on the value and the reader could not repair that. It waits for
+slow servers too, in case they complete a majority that agrees.
+"""
 
 
 def read(size: int, keys: bytes, wanted: Sequence[str] | None, with_value: bool = True) -> Operation[CellSnapshot]:
-    """Read a replicated value and its dictionary of entries from a majority of the Redis servers.
+    """Read a replicated record from a majority of the Redis servers. A record has one main value and any
+    number of key-value entries.
 
-    ``size`` is the number of servers. ``keys`` holds the encoded Redis keys under which the data is stored. ``wanted``
-    names the entries to read, or is None for all of them. If ``with_value`` is false, only the entries are read.
+    ``size`` is the number of servers. ``keys`` holds the record's encoded Redis keys. ``wanted`` names the entries to
+    read, or is None for all of them. If ``with_value`` is false, the main value is left out.
     """
     args = [b"all"] if wanted is None else [b"keys", *(key.encode() for key in wanted)]
     body = cells.call_of(scripts.READ, keys, [b"1" if with_value else b"0", *args])
@@ -78,8 +83,8 @@ def read(size: int, keys: bytes, wanted: Sequence[str] | None, with_value: bool 
         if newest[5] or (yield from _write_back(size, keys, has, cells.stamp_of(newest[1:5]))):
             return _snapshot(newest, fenced)
     raise Unavailable(
-        "the stored value could not be read, because the Redis servers disagree on it while another client is "
-        "taking over as its writer; try again"
+        "the stored value could not be read, because the Redis servers disagree on it while a new lock "
+        "holder is preparing to write it; try again"
     )
 
 
@@ -95,9 +100,10 @@ def _age_key(reply: Sequence[Any]) -> tuple[int, int, int, int, bytes]:
 
 
 def _snapshot(reply: Sequence[Any], fenced: Sequence[Any]) -> CellSnapshot:
-    """Convert one Redis server's ``reply`` to a read into a `CellSnapshot`, which holds the data that was read.
+    """Build the result of reading a value that is replicated on several Redis servers.
 
-    The fencing token comes from a second reply, ``fenced``. Pass the reply that has the highest token.
+    Both arguments are replies from those servers. ``reply`` supplies the data and its version. ``fenced`` is the reply
+    with the highest fencing token, and supplies the identity of the current writer.
     """
     if reply[5] or reply[3] == b"0":
         return CellSnapshot()

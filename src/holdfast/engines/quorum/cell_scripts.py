@@ -1,17 +1,19 @@
 """The Lua scripts that read and write a cell on one Redis server of a quorum.
 
 A cell is a stored value plus a dictionary of entries. Only the holder of a lock may write it. The holder must first
-open the cell, which locks out all earlier writers.
+register as the cell's writer, which locks out all earlier writers. This step is called opening the cell.
 
 Each cell is stored in two Redis hashes. One has the entries. The other has the value and two groups of fields.
 
-The first group, called the fence, says who may write. An interrupted opening may have updated it on this server only.
+The first group says who may write. The code calls it the fence.
 
     token     the writer's fencing token
     claim     the id of the writer's lock request
     opening   how many times the writer has opened the cell
 
-The second group, called the stamp, says where the current content came from.
+Servers can disagree on these fields. For example, a client may crash after it has registered on only one server.
+
+The second group says which write produced the current content. The code calls it the stamp.
 
     at        the value of `token` when the content was written
     in        the value of `opening` when the content was written
@@ -98,9 +100,11 @@ return {accepted and 1 or 0, accepted and ARGV[2] or token, at, within, version,
   accepted and value()}
 """)
 
-# This script gives a stored value a new version number when a new writer takes over. It does so only if this server's
-# copy is the one that the writer expects. Four arguments identify that copy by its last write: the fencing token,
-# session number, version number and id. The new version number follows. The script returns 1 on success.
+# This script gives a stored value a new version number when a new lock holder becomes its writer. It returns 1 on
+# success, and 0 if this server's copy is not the one that the writer expects. Its arguments are:
+#   1-4. the identity of the new writer
+#   5-8. the identity of the write that produced the expected copy
+#   9. the new version number
 COMMIT = _script(r"""
 if not same then return 0 end
 if at == ARGV[2] and within == ARGV[4] then return 1 end
@@ -110,25 +114,27 @@ call('HDEL', meta, 'op', 'applied')
 return 1
 """)
 
-# This script returns everything that this server knows about a stored value, for copying it to another server.
-# The reply is a list:
-#   1-4. the last write: its fencing token, session number, version number and id
-#   5. which dictionary updates of that write took effect
-#   6-7. whether there is a value, and the value
-#   8-11. the permitted writer: its lock's name, fencing token, lock request id and session number
-#   12. the dictionary that is stored with the value
+# This script returns a whole record, for copying it to another server. A record has one main value and any number of
+# key-value entries. The reply is a list:
+#   1-2. the last writer's fencing token, and how many times it had opened the record for writing
+#   3-4. the version number and the id of the last write
+#   5. which of that write's updates to entries took effect
+#   6-7. whether there is a main value, and the value
+#   8-11. the client that may write now: its lock's name, fencing token, lock request id, and count of openings
+#   12. the entries
 DUMP = _script(r"""
 local content = value()
 return {at, within, version, op or '', applied or '', content and 1 or 0, content or '',
   turnstile or '', token or '0', claim or '', opening or '0', call('HGETALL', entries)}
 """)
 
-# This script replaces this server's copy of a stored value with a copy from another server. It returns 1 if this
-# server has the new copy afterwards. After the arguments that identify the writer come:
+# This script overwrites a record with a copy from another server, and returns 1 on success. A record has one main value
+# and any number of key-value entries. The arguments are:
+#   - four that identify the writer
 #   - the version number
-#   - the value, and a flag that says whether there is one
+#   - the main value, and a flag that says whether there is one
 #   - the id and the result of the last write, for answering a retry of that write
-#   - the keys and values of the dictionary that is stored with the value
+#   - the entries
 RESTORE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return 0 end
 if not same and not newer() then return 0 end
@@ -154,15 +160,15 @@ if not stands or later(at, within) or (token and later(token, opening)) then ret
 return copy(ARGV[5], ARGV[6], 7)
 """)
 
-# This script writes a stored value, and updates the dictionary that is stored with it. After the arguments that
-# identify the writer come:
+# This script updates a record, which has one main value and any number of key-value entries. The arguments are:
+#   - four that identify the writer
 #   - the version that the writer expects to find, and a unique id for this write
-#   - a flag that says whether to replace the value, and the new value
-#   - the dictionary updates
-# The reply is {outcome, stored fencing token, version, which updates took effect}. There are three outcomes:
+#   - a flag that says whether to replace the main value, and the new value
+#   - the updates to the entries
+# The reply is {outcome, stored fencing token, version, which updates took effect}. The outcome is one of these codes:
+#   0: refused, because another client has become the writer
 #   1: success
-#   0: another client has taken over as the writer
-#   3: this server has missed an earlier write
+#   3: refused, because this server has missed an earlier write (this script does not use code 2)
 PUT = _script(r"""
 if not same then
   local missed_it = not dropped and (not turnstile or turnstile == ARGV[1]) and newer()
@@ -190,13 +196,15 @@ call('HSET', meta, 'op', ARGV[6], 'applied', applied)
 return {1, token, tostring(version), applied}
 """)
 
-# This script reads a stored value and the dictionary that is stored with it. If the first argument is '1', the value is
-# included. The next is 'all' for the whole dictionary, or 'keys' followed by the keys to read. The reply is a list:
-#   1. 0 if this server may have lost the value, otherwise 1
-#   2-5. the last write: its fencing token, session number, version number and id
-#   6. 1 if the value was deleted
-#   7-8. the permitted writer: its fencing token and lock request id
-#   9-10. the value and the dictionary
+# This script reads a record, which has one main value and any number of key-value entries. If the first argument is
+# '1', the main value is included. The next is 'all' for all entries, or 'keys' followed by the keys to read.
+# The reply is a list:
+#   1. 0 if this server may have lost the record, otherwise 1
+#   2-3. the last writer's fencing token, and how many times it had opened the record for writing
+#   4-5. the version number and the id of the last write
+#   6. 1 if the record was deleted
+#   7-8. the fencing token and lock request id of the lock holder that may write now
+#   9-10. the main value and the entries
 READ = Script(
     LAYOUT_LINE,
     NODE,

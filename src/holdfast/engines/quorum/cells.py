@@ -37,14 +37,17 @@ from .rounds import (
 )
 
 Stamp = tuple[int, int, int, bytes]
-"""Identifies one content of a cell, and orders contents by age: the greatest stamp is the newest.
+"""Identifies one version of a replicated value. When two of these tuples are compared, the newer version is greater.
 
-It consists of the token and the opening under which the content was written, its version, and the id of the put. The id
-tells two contents of the same version apart, if a majority refused one of them.
+The items are the writer's fencing token, how many times that writer had opened the value for writing, the version
+number, and the id of the write. The id is needed because a failed write can leave different data with the same
+version number on a few servers.
 """
 
 NO_FENCE = [b"", b"", b"", b""]
-"""Replaces the four arguments with the permission to write, for scripts that do not check it."""
+"""Empty placeholders for the four arguments that tell a Lua script who the writer is. They are passed to scripts
+that do not check the writer.
+"""
 
 
 class CellPut(NamedTuple):
@@ -61,9 +64,11 @@ class CellPut(NamedTuple):
 
 
 def call_of(script: Script, keys: bytes, args: Sequence[bytes]) -> ScriptCall:
-    """Build the Redis command that runs the Lua ``script`` on a replicated value, with the arguments ``args``.
+    """Build the Redis command that runs the Lua ``script`` with the arguments ``args``, to
+    read or write a stored value.
 
-    ``keys`` holds four Redis keys, already encoded. Two store the server's own state, and two store the value's data.
+    ``keys`` holds the script's four Redis keys, already encoded. The first two are for holdfast's bookkeeping about the
+    server. The last two hold the value and its key-value entries.
     """
     return ScriptCall(script, 5 + len(args), bulk("4") + keys + b"".join(map(bulk, args)))
 
@@ -95,10 +100,6 @@ def _nodes_with(replies: Replies, outcome: int) -> list[int]:
     return [node for node, reply in enumerate(replies) if parts(reply)[:1] == [outcome]]
 
 
-# The following code lets a lock holder become the only client that may write a stored value. This
-# is called opening the value.
-
-
 class OpeningChoice:
     """A record of which copy of a replicated value a new writer has chosen to continue from.
 
@@ -120,11 +121,11 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Op
     """Make the caller the only client that may write a replicated value. Return a reply that
     contains the current value.
 
-    ``size`` is the number of Redis servers, of which a majority must agree. ``keys`` holds the value's encoded Redis
-    keys. ``fence`` identifies the caller by its lock and fencing token.
+    A majority of the Redis servers must agree, and ``size`` is their total number. ``keys`` holds the value's encoded
+    Redis keys. ``fence`` identifies the caller by its lock and fencing token.
 
-    If the servers have different versions, the newest is chosen and recorded in ``choice``. Pass the same
-    ``choice`` object when retrying.
+    If the servers have different versions, this function picks the newest, and saves its pick in ``choice``. Pass the
+    same object again on a retry, so that the retry picks the same version.
     """
     # The first step is to store the caller's fencing token on a majority of the servers. From then on, those servers
     # reject writes from earlier lock holders.
@@ -155,8 +156,8 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Op
     if begun := newest[:2] == (fence.token, fence.opening):
         version = newest[2]
     else:
-        # The new writer continues from the newest version of the value. On a retry, keep the version that the first
-        # attempt picked, because it may already have been copied to some servers.
+        # The servers may have different versions of the value, so pick the newest. If this function is being retried,
+        # keep the first attempt's pick, because it may already have been copied to some servers.
         newest = choice.newest = choice.newest or newest
         version = newest[2] + 1
     has = [node for node, stamp in stamps.items() if stamp == newest]
@@ -166,8 +167,8 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Op
             choice.content = yield from content_of(size, keys, has, newest)
             if choice.content is None:
                 raise Unavailable(
-                    "cannot start writing to the stored value: the Redis servers that have its newest "
-                    "content no longer answer; try again"
+                    "cannot prepare the lock-protected value for writing: the Redis servers that have its "
+                    "newest content no longer answer; try again"
                 )
         yield from _commit(size, keys, fence, newest, version, lacks, choice.content)
     value: bytes | None = replies[has[0]][7] if has else choice.content and choice.content.value
@@ -175,10 +176,11 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Op
 
 
 def stamp_of(parts: Sequence[bytes]) -> Stamp:
-    """Decode the four fields of a Redis reply that identify one version of a replicated value.
+    """Decode the four fields of a Redis reply that identify one version of a replicated value. A newer
+    version gives a greater tuple.
 
-    ``parts`` holds the writer's fencing token, the number of its write session, the version number, and the id of the
-    write. The resulting tuples are comparable: a newer version is greater.
+    ``parts`` holds the writer's fencing token, how many times that writer had opened the value for writing, the version
+    number, and the id of the write.
     """
     at, within, version, op = parts
     return int(at), int(within), int(version), op
@@ -187,14 +189,14 @@ def stamp_of(parts: Sequence[bytes]) -> Stamp:
 def _commit(
     size: int, keys: bytes, fence: Fence, newest: Stamp, version: int, lacks: Sequence[int], content: CellContent | None
 ) -> Operation[None]:
-    """Finish making a lock holder the writer of a replicated value: get a majority of the Redis servers to store
-    the same, newest data for it.
+    """Make sure that a majority of the Redis servers has the latest copy of a replicated value. A new lock holder does
+    this before it starts writing.
 
-    ``size`` is the number of servers, and ``keys`` holds the value's encoded Redis keys. ``fence``
-    identifies the lock holder.
+    ``newest`` identifies that copy. The servers listed in ``lacks`` do not have it yet, and are sent its data,
+    ``content``. Every server then stores the copy under the new version number ``version``.
 
-    ``newest`` identifies the newest data. Servers that have this data only change its version number to ``version``.
-    The servers listed in ``lacks`` do not have it, and are sent the full copy ``content``.
+    ``fence`` identifies the lock holder. ``size`` is the number of servers, and ``keys`` holds the
+    value's encoded Redis keys.
     """
     at, within, before, op = newest
     commit = call_of(scripts.COMMIT, keys, [*fence_of(fence), b"%d" % at, b"%d" % within, b"%d" % before, op,
@@ -208,25 +210,29 @@ def _commit(
     if count_acks(replies) < majority(size):
         if count_answers(replies) >= majority(size):
             raise OutcomeUnknown(
-                "this client could not become the writer of the stored value, because another client tried "
-                "at the same time; check that this client still holds the lock before trying again"
+                "too few Redis servers confirmed that this client may write the stored value, because "
+                "another client asked to write it at the same time; check that this client still holds the "
+                "lock before trying again"
             )
         raise _partly(replies, count_acks(replies)) or majority_error("open", replies)
 
 
 class CellContent(NamedTuple):
-    """One Redis server's copy of a cell, which is a stored value that only a lock's holder may write.
+    """One Redis server's copy of a replicated record.
 
-    It includes the cell's key-value entries, its version (``stamp``), and the lease that may write to it (``fence``).
+    The record's data is a main ``value`` and some key-value ``entries``. ``stamp`` identifies the version of that data.
+    ``fence`` identifies the lock holder that may write the record.
     """
 
     stamp: Stamp
     applied: bytes
-    """A digit for each change of the last write: 1 if it was made, else 0."""
+    """One write can update several keys. This field has one ASCII digit per update in the last write: "1" if the
+    update took effect, else "0".
+    """
     value: bytes | None
     fence: Fence
     entries: Sequence[bytes]
-    """Keys and values in turn."""
+    """The record's key-value entries as a flat list: key, value, key, value, and so on."""
 
     @classmethod
     def of(cls, dump: Sequence[Any]) -> CellContent:
@@ -248,8 +254,9 @@ class CellContent(NamedTuple):
 def content_of(size: int, keys: bytes, has: Sequence[int], stamp: Stamp) -> Operation[CellContent | None]:
     """Fetch one specific version of a replicated value. Return its content, or None if no server supplies it.
 
-    ``stamp`` identifies the version, and the list ``has`` names the Redis servers to ask. ``size`` is the total number
-    of servers. ``keys`` holds the value's encoded Redis keys.
+    ``stamp`` identifies the version. ``has`` lists the Redis servers that are known to have it, and only
+    those are asked. ``size`` is the total number of servers. ``keys`` holds the encoded Redis keys of the
+    value and its related data.
     """
 
     def copies(replies: Replies) -> list[CellContent]:
@@ -310,18 +317,18 @@ def _partly(replies: Replies, done: int) -> OutcomeUnknown | None:
     """Return an `OutcomeUnknown` error for a write that only ``done`` servers, less than a majority, have stored.
     Return None if ``done`` is 0.
     """
-    why = f"{done} of {len(replies)} nodes have stored the write, which is no majority"
+    why = f"only {done} of {len(replies)} nodes have stored the write, which is less than a majority"
     return OutcomeUnknown(why) if done else None
 
 
 def _catch_up(
     size: int, keys: bytes, put: CellPut, version: int, done: Sequence[int], behind: Sequence[int]
 ) -> Operation[list[int]]:
-    """Send a full copy of a replicated value to the Redis servers that missed an earlier write. Return the
-    servers that confirmed it.
+    """Bring lagging Redis servers up to date by sending them a full copy of a stored value. Return the
+    servers that confirmed the copy.
 
-    ``put`` is the latest write, and ``version`` is the version number that it produced. The servers in ``done`` have
-    applied it, and supply the copy. The servers in ``behind`` receive the copy.
+    The copy goes from a server in ``done`` to the servers in ``behind``. It must include the latest write: ``put`` is
+    that write's request, and ``version`` is the version number that it produced.
 
     ``size`` is the total number of servers. ``keys`` holds the value's encoded Redis keys.
     """
@@ -342,7 +349,7 @@ def _refused_or_complete(replies: Replies) -> bool:
 def drop(size: int, keys: bytes) -> Operation[bool]:
     """Delete a replicated value from every Redis server that can be reached. Return whether it existed.
 
-    ``size`` is the number of servers. ``keys`` holds the value's encoded Redis keys.
+    ``size`` says how many servers there are. ``keys`` holds the encoded Redis keys of the value and its related data.
     """
     body = call_of(scripts.DROP, keys, NO_FENCE)
     replies = yield QuorumRound(everywhere(size, body), _refused_or_complete)

@@ -40,7 +40,7 @@ CAPABILITIES = Capabilities(
     groups=False,
     survives_restart=False,
     token_survives_failover=True,
-    token_source="counters that a majority of the nodes agrees on",
+    token_source="fencing tokens come from counters that a majority of the nodes agrees on",
     min_ttl_s=0.05,
     max_value_bytes=16 << 20,
 )
@@ -49,10 +49,16 @@ RENEW_BATCH = 100
 """How many leases one request renews at most."""
 
 MOST_TOKENS = 1 << 16
-"""How many tokens a client remembers. It needs the token to restore a lease that most nodes have lost."""
+"""The maximum number of leases whose fencing tokens a client remembers.
+
+If most Redis servers lose a lease, the client needs the remembered token to recreate the lease there.
+"""
 
 SHARDS = 1 << 14
-"""How many counters for tokens a node has at most. Locks may share a counter, which only lets tokens skip numbers."""
+"""The maximum number of counters that a Redis server keeps for generating fencing tokens.
+
+Several locks may share a counter. That is harmless: a lock's tokens then have gaps, but they still increase.
+"""
 
 _SIX = bulk("6")
 _YES, _NO = bulk("1"), bulk("0")

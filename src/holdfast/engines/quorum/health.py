@@ -1,7 +1,7 @@
 """Collecting the settings and statistics of a Redis quorum's servers, for the command `holdfast doctor`.
 
-Each server gets the same checks as a standalone Redis. The report also says whether the server may vote, which it may
-not for a while after losing its data.
+Each server gets the same checks as a standalone Redis. The report also says whether the server currently counts towards
+the majority that grants a lock. After losing its data, a server is excluded for a while.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from .nodes import NODE_KEYS
 
 NEEDS = (*needed_commands(CHANNEL), ("INFO",), ("CONFIG", "GET", "*append*"))
 
-# This call of a Lua script is used only to measure response times. A script does nothing unless its last argument is
-# the ID of the Redis process, so this call deliberately passes a wrong one.
+# This script call serves only to measure response times, and must have no effect. holdfast's quorum scripts return at
+# once unless their last argument is the server's `run_id` from INFO. So this call passes "holdfast doctor" instead.
 CALL = ScriptCall(
     scripts.SCAN, 7, bulk("2") + NODE_KEYS + b"".join(map(bulk, ("0", "", "0", "holdfast doctor")))
 ).by_sha()

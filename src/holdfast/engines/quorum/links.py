@@ -23,7 +23,9 @@ from .signals import QuorumSubscribers
 T = TypeVar("T")
 
 MAX_CONNECTIONS = 16
-"""How many connections to each node the calls of one process share. Renewals may open more."""
+"""The maximum number of pooled connections from one process to each Redis server. Lease
+renewals may exceed this limit.
+"""
 
 
 class OneAtATime:
@@ -160,8 +162,8 @@ class QuorumLink:
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         raise Unsupported(
-            "the quorum engine has no groups, so it cannot watch processes join or leave: use another "
-            "backend, such as a single Redis server, for group membership"
+            "the quorum engine has no groups, so processes cannot be watched as they join or leave: for "
+            "group membership, use another backend, such as a single Redis server"
         )
 
     def unwatch(self, turnstile: Turnstile) -> None:

@@ -107,10 +107,10 @@ def list_page(
     """List the locks that are in use and whose names start with ``prefix``. Return one page of that list,
     beginning at the cursor ``start``.
     """
-    # `start` is '' for the first page, and otherwise the `next` attribute of the previous page. The names of
-    # all locks are cached in `nodes.listed` between pages. Read that attribute only once, because a
-    # concurrent listing may replace it.
+    # The names of all locks are cached between pages. Use a local variable, because a concurrent listing may replace
+    # the cache.
     names = nodes.listed
+    # `start` is '' for the first page. For a later page, it is the `next` attribute of the previous page.
     if not start or not names:
         names = yield from _names(nodes.size, space, "")
     some, next_start = names_after(names, start, PAGE)

@@ -29,21 +29,32 @@ GRACE_S = 0.25
 """How long a call waits for more connections once a majority of the nodes is connected."""
 
 FIRST_GRACE_S = 2.0
-"""How long a client's first call waits for more connections, so that wrong addresses and passwords are found out."""
+"""How many seconds a client's first request waits for the remaining Redis servers, once a majority is connected.
+
+The wait gives a wrong address or password time to show up as an error.
+"""
 
 READMIT_EVERY_S = 0.3
-"""How often a client at most tries to readmit nodes that have lost their data."""
+"""The minimum time, in seconds, between a client's attempts to bring Redis servers back into the quorum after
+they have lost their data.
+"""
 
 NOT_ASKED = Unavailable(
-    "no request was sent to this Redis server, because this step of the operation involves only other servers"
+    "this Redis server was skipped, because the request was meant only for other servers; this is not a "
+    "failure of the server"
 )
 
 _TWO = bulk("2")
 NODE_KEYS = bulk(f"{CHANNELS}quorum:node") + bulk(f"{CHANNELS}quorum:numbers")
-"""The two keys that each script begins with, packed: see `scripts`."""
+"""The first two keys of every Lua script call on a quorum server, encoded in the Redis protocol.
+
+One key holds holdfast's bookkeeping about the server. The other holds the counters for fencing tokens.
+"""
 
 MUST_RUN = (scripts.UNDO, scripts.LEAVE)
-"""Scripts that have to run although nobody waits for the reply: they release a lock, which is never too late."""
+"""The Lua scripts that must run even if the caller has stopped waiting for the reply. They release a lock, and a late
+release is better than none.
+"""
 
 
 def targets_at(url: str, *, asynchronous: bool) -> list[RedisTarget]:
@@ -98,7 +109,9 @@ class QuorumNode:
     def __init__(self, target: RedisTarget, now: Callable[[], float], random: Callable[[], float]) -> None:
         self.target = target
         self.identity: ServerIdentity | None = None
-        self.error: HoldfastError = Unavailable(f"no connection to Redis at {target.where} yet")
+        self.error: HoldfastError = Unavailable(
+            f"no connection to Redis at {target.where} yet: the first attempt to connect has not finished"
+        )
         self._now, self._random = now, random
         self._failures = 0
         self._connect_at = 0.0
@@ -122,7 +135,7 @@ class QuorumNode:
     def failed(self, error: HoldfastError) -> None:
         """Record that this server could not be reached, and lengthen the pause before the next attempt."""
         if not self._failures:
-            log.warning("a node of the quorum is down and is left out until it is up again: %s", error)
+            log.warning("a node of the quorum is down, and gets no requests until it is up again: %s", error)
         self.error = error
         self._failures += 1
         pause_s = min(1.0, 0.02 * 2.0 ** min(self._failures, 10)) * (0.5 + self._random() / 2)
@@ -181,7 +194,8 @@ class QuorumNodes(NodeGroup[int]):
 
     def connect_failed(self, node: int, error: HoldfastError) -> None:
         """Record that a server could not be reached."""
-        # Raises `error` if it shows that the quorum's URL is wrong.
+        # Some errors mean that the client is misconfigured, for example with the same server listed twice.
+        # Raise those to the caller.
         if isinstance(error, DuplicateNode):
             raise error
         self.all[node].failed(error)
@@ -206,7 +220,9 @@ class QuorumNodes(NodeGroup[int]):
         return min(until, started + (GRACE_S if self.has_served else FIRST_GRACE_S))
 
     def parse(self, reply: Any) -> Any:
-        """Return a server's reply unchanged, or an exception if the reply is an error."""
+        """Return a Redis server's ``reply``, converted to an exception object if it is an error.
+        The exception is not raised.
+        """
         if type(reply) is ErrorReply:
             return reply_or_error(reply)
         if reply == SITTING_OUT:
@@ -222,11 +238,11 @@ class QuorumNodes(NodeGroup[int]):
     ) -> Operation[T]:
         """Run an operation on the Redis quorum, and return its result. The function ``start`` creates the operation.
 
-        A server that has lost its data is excluded from the quorum for a while. Servers whose exclusion is over are
-        readmitted before the operation runs.
+        A server that has lost its data is excluded from the quorum for a while. This method first tries to bring such
+        servers back, which is called readmission.
 
-        If the operation fails while a server awaits readmission, try to readmit it, and run the operation once more.
-        Skip this retry if ``is_late()`` reports that time has run out.
+        If the operation fails and a server is still excluded, both steps are tried once more. There is no retry if
+        ``is_late()`` reports that time has run out.
         """
         if self._may_readmit():
             yield from self.readmit()
@@ -268,7 +284,9 @@ class QuorumNodes(NodeGroup[int]):
 
 
 def node_call(script: Script, *args: bytes) -> ScriptCall:
-    """Return a call of a Lua script that concerns a whole Redis server, and not one lock."""
+    """Build a request that runs the Lua ``script`` with ``args``. Use this for scripts that work on a Redis server as a
+    whole, rather than on one lock.
+    """
     # The arguments are already encoded.
     return ScriptCall(script, 3 + len(args), _TWO + NODE_KEYS + b"".join(args))
 

@@ -26,10 +26,14 @@ A renewal counts only the servers that still have the holder's token. It restore
 that server has issued no higher token. If another client held the lock in between, a majority has issued higher tokens.
 Any two majorities overlap, so the renewal then fails.
 
-A server that loses its data would violate step 2. It therefore gets no vote for a while after the loss is noticed. The
-wait is as long as the longest lease that anyone has requested, so nobody still relies on what the server forgot. Its
-counters then restart above the highest number on a majority of the other servers. That majority shares a server with M.
-To make the longest lease known, a client tells a majority before it first requests a lease that long.
+A server that loses its data forgets both its leases and its counters, which would violate step
+2. Two rules prevent harm:
+
+* The server gets no vote until every lease that it may have forgotten has expired. From the moment that the loss is
+noticed, it waits for the longest TTL that any client has used. That TTL is known, because a client stores each new
+maximum on a majority of the servers before using it.
+* The server's counters then restart above every token issued so far. To find the highest token, the client asks a
+majority of the other servers. Each token was stored on a majority too, so at least one of them knows it.
 
 ``tests/unit/test_quorum_model.py`` runs this code under all orders of events, and shows that each rule is needed.
 """
@@ -61,7 +65,10 @@ from .rounds import (
 )
 
 SPLIT_S = 0.03
-"""The longest random pause of a client that tries again because several clients each got a part of the nodes."""
+"""The longest random delay, in seconds, before a client retries after a split vote.
+
+In a split vote, several clients each got the lock on some Redis servers, but none got a majority.
+"""
 
 POLL_S = 0.25
 """About how often the first waiting client tries again, in case a notification was lost. Clients behind it do so less
@@ -137,9 +144,12 @@ def is_decided(replies: Replies) -> bool:
 
 
 def take(size: int, requests: ClaimRequests, waits: bool, random: Callable[[], float]) -> Operation[ClaimStatus]:
-    """Try once to acquire a lock on a majority of the Redis servers.
+    """Try once to acquire a lock on a majority of the Redis servers. If that fails, release it on
+    the servers that granted it.
 
-    If that fails, release the lock on the servers that granted it.
+    ``size`` is the number of servers. ``requests`` supplies the Redis commands to send. ``waits`` says whether
+    the caller wants to wait if the lock is taken. In that case the result says when to try again, and ``random``
+    adds jitter to that delay.
     """
     replies = yield QuorumRound(everywhere(size, requests.take), is_decided)
     numbers, answered = granted(replies), count_answers(replies)
@@ -192,8 +202,8 @@ def check_in_s(replies: Replies, random: Callable[[], float]) -> float:
             left_s.append(0.0)
     free_in_s = sorted(left_s)[majority(size) - 1]
     if free_in_s <= 0:
-        # The vote was split: several clients were each granted the lock by some servers, but none by a majority. Retry
-        # after a short random delay.
+        # The vote was split: several clients each got some servers, but none got a majority. Return a short random
+        # delay, so that they do not collide again.
         return random() * SPLIT_S
     return min(free_in_s + random() * SPLIT_S * (1 + place), POLL_S * (1 + place) * (0.5 + random()))
 
@@ -219,16 +229,17 @@ def leave(size: int, body: Any) -> Operation[bool]:
 
 
 class RestoredClaim(Protocol):
-    """A lock that this client holds, and that can be restored if one of the Redis servers loses it.
+    """The interface of an object that can restore a held lock on a Redis server that has lost it.
 
-    Implementations build the request that restores the lock.
+    The object only builds the request. The code that renews leases sends it.
     """
 
     def regrant(self, token: int, strict: bool) -> Any:
-        """Build the request that restores this client's lock on a Redis server that has lost it.
+        """Build the request that restores this client's lock, with the same fencing ``token``, on a
+        Redis server that has lost it.
 
-        The lock keeps its fencing token, ``token``. A server refuses if it has issued a higher token since then. A
-        server that has lost its data may be unable to tell. If ``strict`` is true, it refuses in that case too.
+        The server refuses if it has issued a higher token in the meantime. After a loss of data, a server may have
+        forgotten such a token. With ``strict``, it also refuses if it cannot rule that out.
         """
         ...
 
@@ -238,9 +249,9 @@ def renew(size: int, body: Any, claims: Sequence[tuple[str, RestoredClaim, int]]
 
     A lease is missing from the result if the replies do not show whether it is still held.
 
-    ``size`` is the number of servers, and ``body`` is the renewal request to send to each. ``claims`` has a tuple
-    ``(id, claim, token)`` for each lease. ``claim`` can restore the lease on a server that has lost it. ``token`` is
-    the fencing token, or 0 if unknown.
+    ``size`` is the number of servers, and ``body`` is the renewal request to send to each. ``claims`` has a tuple of
+    three items for each lease. The first is the lease's id. The second is the original lock request, for restoring the
+    lease on a server that has lost it. The third is the fencing token, or 0 if unknown.
     """
 
     def enough(replies: Replies) -> bool:

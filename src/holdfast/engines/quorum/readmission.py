@@ -11,7 +11,11 @@ from typing import Any, NamedTuple, Protocol
 from .rounds import Operation, QuorumRound, Replies, answered_by, everywhere, majority, parts
 
 READMIT_S = 0.15
-"""How long a call may take to let nodes vote again that have lost their data, before it goes on without them."""
+"""The timeout, in seconds, for each step of bringing Redis servers back into the quorum after
+they have lost their data.
+
+A lock request waits for these steps. After the timeout, it goes ahead without those servers.
+"""
 
 
 class NodeState(NamedTuple):
@@ -21,9 +25,11 @@ class NodeState(NamedTuple):
     counts: bool
     # The highest fencing token that the server knows of.
     highest: int
-    # The longest lease TTL that any client has ever announced to the server.
+    # The longest lease TTL that any client has said it will use. A server that has lost its data must stay out of the
+    # quorum for this long, so that the leases it forgot can expire.
     longest_ms: float
-    # When the server noticed that it had lost its data, by its own clock. Meaningful only if `counts` is False.
+    # The time at which the server noticed that it had lost its data, by its own clock. Ignore this field for a
+    # server whose data is intact.
     since: bytes
     noticed_ms_ago: float
 
@@ -65,14 +71,15 @@ def readmit(size: int, requests: ReadmissionRequests, known_ms: float) -> Operat
     if not forgot or len(states) < majority(size):
         return
     if len(sure) < majority(size) and size - len(forgot) >= majority(size):
-        # Too few servers have reported intact data to form a majority. There may be enough once the silent servers
-        # answer, so readmit no server yet.
+        # Fewer than a majority of the servers have confirmed that they still have their data. The servers that have not
+        # answered could complete that majority. Until they answer, let no server that lost its data rejoin the quorum.
         return
     known = sure if len(sure) >= majority(size) else list(states.values())
-    highest = max(state.highest for state in known)  # new fencing tokens will be higher than this one
+    # A server that rejoins the quorum will issue only fencing tokens above `highest`.
+    highest = max(state.highest for state in known)
     longest_ms = max(known_ms, *(state.longest_ms for state in known))
-    # Writing a value requires a fencing token. If no token was ever issued, nothing was ever written, so the server
-    # cannot be missing any values.
+    # `whole` is True if no Redis server can have lost any stored values. That is certain if no fencing token was ever
+    # issued, because every write needs a token.
     whole = highest == 0
     ready = {
         node: requests.admit(state.since, highest, longest_ms, whole)

@@ -2,7 +2,7 @@
 
 A round is one step of an operation: it sends requests to several servers at once, and collects their replies. An
 operation is a generator. It yields a round, receives the replies, and eventually returns its result. The synchronous
-client, the asyncio client, the simulator and the model checker all run the same generators.
+client, the asyncio client, and the tests with simulated servers can therefore all run the same code.
 
 The replies are a list with one item per server. Each item is one of these:
 
@@ -10,8 +10,8 @@ The replies are a list with one item per server. Each item is one of these:
 * An exception, if the server could not be reached or refused the request.
 * None, if the server had not replied when the round ended.
 
-A server that has lost its data replies ``Q``, and is said to *sit out*. It grants nothing and has no vote until every
-lease that it may have forgotten has expired.
+A server that has lost its data is said to *sit out*. It grants nothing and has no vote until every lease that it may
+have forgotten has expired. Meanwhile it answers requests with the single letter ``Q``, the constant `SITTING_OUT`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,9 @@ Replies = Sequence[Any]
 """The replies to one round of requests, with one item for each node."""
 
 SITTING_OUT = b"Q"
-"""The reply of a node that has lost its data and does not vote."""
+"""The reply of a Redis server that has lost its data. For a while, such a server does not count towards the
+majority that grants a lock.
+"""
 
 
 class QuorumRound(NamedTuple):
@@ -105,7 +107,9 @@ def majority_error(what: str, replies: Replies) -> HoldfastError:
         return refusals[0]
     reasons = list(dict.fromkeys(str(reply) for reply in replies if isinstance(reply, Exception)))
     if sitting_out := sum(reply == SITTING_OUT for reply in replies):
-        reasons.append(f"{sitting_out} lost their data and count again once the longest lease is over")
+        reasons.append(
+            f"{sitting_out} lost their data and are excluded from the quorum until all earlier leases have expired"
+        )
     if silent := sum(reply is None for reply in replies):
         reasons.append(f"{silent} did not answer in time")
     kind = OutcomeUnknown if silent or any(isinstance(reply, OutcomeUnknown) for reply in replies) else Unavailable

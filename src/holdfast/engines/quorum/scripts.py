@@ -7,7 +7,7 @@ The hash ``holdfast:quorum:node`` describes the server itself. It has these fiel
     run       the run id of the Redis process that is allowed to vote
     floor     a number that every new fencing token must exceed
     longest   the longest lease, in ms
-    whole     whether the server is known to have lost none of the stored values
+    whole     whether the server is known to have lost none of the data that lock holders wrote
     since     when a loss of the server's data was noticed
 
 The hash ``holdfast:quorum:numbers`` has the counters from which fencing tokens come. A new counter starts from the
@@ -18,13 +18,13 @@ Each lock has keys with these suffixes:
     h   the current holder; the key expires with the holder's lease
     w   a sorted set of the waiters, in order of arrival
     c   a hash with the details of the waiters
-    x   one key per released request, so that a delayed copy of the request is refused
+    x   one key per client that has released the lock, so that a delayed copy of its lock request is refused
 
-The client appends two arguments to every script call. The first says how durable the server is:
+The client appends two arguments to every script call. The first says whether the server may have lost writes:
 
-    0   the server replies before it writes to disk
-    1   the server writes to disk before it replies
-    2   like 1, but the server used to be a replica
+    0   yes, in a restart, because it replies before it writes to disk
+    1   no, because it writes to disk before it replies
+    2   yes, because it used to be a replica, and may have missed the last writes of its primary
 
 The second is the server's current run id. If it differs from ``run``, the server has restarted or lost its data. The
 scripts then reply ``Q`` and do nothing, until the server is readmitted to the quorum.
@@ -278,9 +278,9 @@ return table.concat(replies, ' ')
 """,
 )
 
-# This script restores a client's lock, with its original fencing token, on a server that has lost it. The arguments
-# describe the lock request, as for the script TAKE, and end with the token and a flag `strict`. A server that has lost
-# its data may have forgotten issuing a higher token. With `strict`, the script refuses whenever that is possible.
+# This script restores a client's lock, with its original fencing token, on a server that no longer has the lock. It
+# takes the arguments of the script TAKE, then the token and a flag `strict`. It refuses if the server has issued a
+# higher token. With `strict`, it also refuses if the server might have forgotten a higher token in a loss of data.
 REGRANT = Script(
     LAYOUT_LINE,
     NODE,

@@ -23,12 +23,15 @@ from ..redis.target import RedisTarget
 from .rounds import majority
 
 MOST_COUNTED = 4096
-"""For how many locks notifications are counted at a time. Beyond that the counts are dropped, since a lost notification
-costs only time."""
+"""The maximum number of entries in the table that records which Redis servers have reported a lock as free.
+
+A waiter is woken once a majority has reported that. If the table grows too large, it is cleared. A waiter may then miss
+its wake-up, but it still gets the lock later by polling.
+"""
 
 
 class WakeupVotes:
-    """Wakes a client when a majority of the Redis servers reports that its lock is free."""
+    """Wakes a waiting client once a majority of the Redis servers has reported that the lock it wants is free."""
 
     def __init__(self, size: int, deliver: Deliver) -> None:
         self.deliver = deliver
@@ -146,8 +149,9 @@ class AsyncQuorumSubscribers:
         """Subscribe to notifications about locks (for example, that one is free) on all Redis servers of the quorum,
         and pass them to the callback ``deliver``.
         """
-        # This waits until a majority of the servers has confirmed the subscription. The first successful call returns
-        # True, and later calls return False. `resync` is called whenever notifications may have been missed.
+        # Wait until a majority of the servers has confirmed the subscription. The result is True for a new
+        # subscription, and False if an earlier call had already subscribed. `resync` is called whenever
+        # notifications may have been missed.
         subscription = self._subscription
         subscription.votes.deliver, subscription.resync = deliver, resync
         self._subscribers.start()

@@ -91,8 +91,8 @@ class AsyncClusterLink(AsyncRedisLink):
         """Subscribe to this client's lock notifications on the Redis cluster node at ``address``, in addition to
         the existing subscriptions.
         """
-        # The cluster forwards published messages to every node, but they arrive sooner at a subscriber on
-        # the node that publishes them.
+        # One subscription would be enough, because the cluster forwards published messages to every node. But
+        # forwarding is slow, so also subscribe directly on the node that publishes them.
         server = self._cluster.node.at(*address)
 
         async def connect(timeout_s: float) -> SharedRedisConnection:

@@ -15,7 +15,7 @@ from .async_signals import AsyncRedisSubscriber
 from .connections import SharedRedisConnection, open_connection
 from .links import RedisLinkBase
 from .protocol import (
-    MOST_FOLLOWING,
+    MAX_RESENDS,
     WaitCommand,
     following,
     is_unknown_script,
@@ -46,8 +46,8 @@ class AsyncRedisLink(RedisLinkBase):
         self._link_for_wait: AsyncRedisLink | None = None
         self._subscriber: AsyncRedisSubscriber | None = None
         self._subscriber_lock = asyncio.Lock()
-        # Whether the server was found to be no longer the primary. In that case the pub/sub
-        # connection must reconnect too.
+        # True if the server has turned out to be no longer the primary. The pub/sub connection must then reconnect,
+        # just like the connection for commands.
         self._has_left_server = False
         self._closed = False
 
@@ -64,7 +64,7 @@ class AsyncRedisLink(RedisLinkBase):
         return self._result(request, await self._ask_again(connection, body, reply, timeout_s))
 
     async def _ask_again(self, connection: SharedRedisConnection, body: Any, reply: Any, timeout_s: float) -> Any:
-        for _ in range(MOST_FOLLOWING):
+        for _ in range(MAX_RESENDS):
             if is_unknown_script(reply):
                 reply = await connection.send(body.by_text(), timeout_s)
             if (other := following(body, reply)) is None:
@@ -106,7 +106,7 @@ class AsyncRedisLink(RedisLinkBase):
                 return [error] * len(bodies)
         replies = await connection.exchange(b"".join(map(pack_body, bodies)), len(bodies), timeout_s)
         bodies = list(bodies)
-        for _ in range(MOST_FOLLOWING):
+        for _ in range(MAX_RESENDS):
             again = to_resend(bodies, replies)
             if not again:
                 break
@@ -178,7 +178,10 @@ class AsyncRedisLink(RedisLinkBase):
                 self._subscriber = subscriber
                 return True
         except TimeoutError:
-            why = f"no connection for signals to Redis at {self._server.where} within {timeout_s:.1f} s"
+            why = (
+                f"could not connect to Redis at {self._server.where} within {timeout_s:.1f} s to receive lock "
+                "notifications"
+            )
             raise Unavailable(why) from None
 
     async def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:

@@ -18,15 +18,15 @@ local layout, turnstile, token, claim, opening, version, op, applied = unpack(fo
 if layout and layout ~= LAYOUT then return 'L ' .. layout end
 """
 
-# The script `OPEN` makes a lock holder the only writer of a stored value. The script `PUT` then writes the value.
-# Both reply with a list:
+# The script `OPEN` makes a lock holder the only writer of a record. The script `PUT` then writes the record. A record
+# has one main value and any number of key-value entries. Both scripts reply with a list:
 #   1. 1 if the request was accepted, 0 if it was refused
-#   2. the version of the value
-#   3. the fencing token that may write now
-#   4. the value, or nil
-#   5. which of the requested updates to the value's dictionary took effect
-#   6. 1 if a different lock than the caller's protects the value
-#   7. the name of the lock that protects the value
+#   2. the version of the record
+#   3. the fencing token of the record's current writer
+#   4. the main value, or nil
+#   5. which of the requested updates to entries took effect
+#   6. 1 if a different lock than the caller's protects the record
+#   7. the name of the lock that protects the record
 OPEN = Script(
     LAYOUT_LINE,
     _CELL,
@@ -78,8 +78,9 @@ return {1, version, token, false, applied, 0, turnstile}
 """,
 )
 
-# This script reads a stored value and the dictionary that is stored with it. If the first argument is '1', the value is
-# included. The next argument is 'all' to read the whole dictionary, or 'keys' followed by the dictionary keys to read.
+# This script reads a stored record, which has one main value and any number of key-value entries. If the first
+# argument is '1', the main value is included. The next argument is 'all' to read all entries, or 'keys'
+# followed by the keys to read.
 READ = Script(
     LAYOUT_LINE,
     _CELL,

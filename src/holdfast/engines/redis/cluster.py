@@ -120,7 +120,9 @@ class ClusterLink(RedisLink):
         return super().listen(Deduplicator(deliver), resync, timeout_s)
 
     def _subscribe_at(self, address: Address) -> None:
-        """Subscribe to messages for this client at one more cluster node."""
+        """Subscribe to this client's lock notifications on the Redis cluster node at ``address``.
+        Subscriptions on other nodes stay open.
+        """
         # The cluster forwards each pub/sub message to all nodes, but that takes time. Subscribing directly at the node
         # that publishes a message gets it sooner.
         server = self._cluster.node.at(*address)

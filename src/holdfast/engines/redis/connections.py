@@ -80,9 +80,10 @@ class RedisConnection:
         return replies[0]
 
     def exchange(self, payload: bytes, count: int, timeout_s: float) -> list[Any]:
-        """Send several requests at once.
+        """Send ``payload``, which contains ``count`` encoded Redis commands, and return the list of their replies.
 
-        Return a reply for each, or an `OutcomeUnknown` exception if it does not arrive in time.
+        A timeout or a broken connection does not raise. Instead, the list has an `OutcomeUnknown` object in
+        place of each missing reply.
         """
         if not timeout_s / 2 < self._socket_timeout_s <= timeout_s * 1.05:
             self._socket_timeout_s = timeout_s

@@ -107,7 +107,10 @@ def split_acks(url: str) -> tuple[str, ReplicaAcks | None]:
         if not (acks.replicas > 0 and 0 < acks.timeout_s < 3600):
             raise ValueError
     except ValueError:
-        why = "wait_replicas has to be a whole number from 1, and wait_timeout_s a number of seconds above 0"
+        why = (
+            "wait_replicas has to be a whole number of at least 1, and wait_timeout_s has to be above 0 and "
+            "below 3600 seconds"
+        )
         raise Misuse(why) from None
     return before + (mark + urlencode(rest) if rest else ""), acks
 
@@ -125,7 +128,9 @@ class _UrlParts(NamedTuple):
     hosts: list[Address]
     path: str
     server: RedisTarget
-    """The connection options of the URL, with localhost as the address."""
+    """The connection options that all hosts in the URL share. The address here is just a placeholder, localhost, to be
+    replaced with each real host.
+    """
     own_options: dict[str, str]
 
 
@@ -208,7 +213,10 @@ _NODE_OPTIONS = (
     "socket_keepalive_options", "client_name", "driver_info", "lib_name", "lib_version", "socket_read_size",
     "encoding", "encoding_errors",
 )  # fmt: skip
-"""Options of a cluster client that its connections take, too. With TLS, these are also all that begin with ``ssl_``."""
+"""The options that holdfast copies from a redis-py cluster client for its own connections to the nodes.
+
+With TLS, it also copies every option whose name starts with ``ssl_``.
+"""
 
 
 def _cluster_of(client: Any) -> tuple[bool, ClusterAddresses]:

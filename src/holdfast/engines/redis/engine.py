@@ -3,8 +3,11 @@
 Each operation is one Lua script call. The call that releases a lock also grants it to the next waiter.
 
 All guarantees hold as long as the server keeps its data. A failover to a replica may lose locks, and a restart without
-persistence does lose them. Fencing tokens still keep increasing, because they follow the server's clock. A value
-protected by a lock therefore still rejects writes from former holders, provided that its own data was not lost.
+persistence does lose them.
+
+Fencing tokens keep increasing even then, because they are timestamps from the server's clock. So a new holder still
+gets a higher token than any former holder. A value protected by the lock can thus reject a former holder's writes,
+unless the value was lost too.
 """
 
 from __future__ import annotations
@@ -66,13 +69,15 @@ CAPABILITIES = Capabilities(
     groups=True,
     survives_restart=False,
     token_survives_failover=True,
-    token_source="the server's clock in µs, or the last token + 1",
+    token_source="fencing tokens are the server's clock in µs, or the last token + 1 if that is higher",
     min_ttl_s=0.05,
     max_value_bytes=256 << 20,
 )
 
 RENEW_BATCH = 100
-"""How many leases one script call renews. That keeps the server busy for about half a millisecond."""
+"""The maximum number of leases to renew in one script call. A full batch keeps the Redis server busy
+for about half a millisecond.
+"""
 
 _FIVE, _SIX, _SEVEN = bulk("5"), bulk("6"), bulk("7")
 _YES, _NO = bulk("1"), bulk("0")
@@ -146,9 +151,13 @@ class RedisEngine:
         return Request("ping", pack("PING"), ignore)
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool, *, direct: bool = False) -> Request[ClaimStatus]:
-        """Return the request to join the queue of a lock."""
-        # A client's first lock request also tests whether the Redis server accepts keys from different
-        # hash slots in one script call.
+        """Build the Redis request that acquires the lock ``turnstile``, or joins its queue if it is taken.
+
+        ``claim`` has the details of the wanted lease, such as its id and TTL. With ``nowait``, the client does not join
+        the queue. ``direct`` skips the test for a Redis cluster that a client's first request normally includes.
+        """
+        # Some services look like a single Redis server, but refuse a script whose keys are in different hash slots. A
+        # client's first lock request detects that, and then switches to the key names for clusters.
         if not self._keys.is_settled and not direct:
             return Request("enter", partial(self._first_enter, turnstile, claim, nowait), same)
         if is_exclusive(turnstile):
@@ -170,8 +179,7 @@ class RedisEngine:
         packed = b"%b%b$%d\r\n%b%b\r\n%b$%d\r\n%b\r\n%b" % (
             _SEVEN, keys.packed, len(keys.tombstone) + size, keys.tombstone, id, keys.last_token, size, id, arguments
         )  # fmt: skip
-        # 18 is the number of command arguments in `packed`: the key count, 7 keys, the id of the lock request, and
-        # the 9 values in `arguments`.
+        # `packed` contains 18 encoded arguments for Redis: 1 key count + 7 keys + 1 lock request id + 9 other values.
         return ScriptCall(scripts.ENTER, 18, packed)
 
     def _first_enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Operation[ClaimStatus]:
@@ -328,8 +336,8 @@ def _with_acks(request: Request[T], acks: ReplicaAcks, has_written: Callable[[T]
             if isinstance(acknowledged, int):
                 acknowledged = f"{acknowledged} of {acks.replicas} replicas acknowledged it within {acks.timeout_s:g} s"
             raise OutcomeUnknown(
-                f"the primary stored the {request.op} request, but a failover may lose it because too few "
-                f"replicas confirmed it (details: {acknowledged})"
+                f"the {request.op} operation succeeded on the Redis primary, but a failover may lose it "
+                f"because too few replicas confirmed it: {acknowledged}"
             )
         return result  # type: ignore[no-any-return]
 

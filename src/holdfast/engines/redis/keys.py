@@ -29,13 +29,17 @@ class RedisTurnstileKeys(NamedTuple):
     """The Redis keys in which the queue of a lock is stored."""
 
     packed: bytes
-    """The five keys of the queue, encoded."""
+    """The names of the queue's five Redis keys, encoded in the Redis protocol and concatenated.
+    They end in h, a, w, e and t.
+    """
 
     tombstone: bytes
-    """The beginning of the key which says that a client has left the queue. The client's id follows."""
+    """The prefix of the Redis keys that mark lock requests as released. Append a request's id to get the full key."""
 
     last_token: bytes
-    """The key with the last fencing token of all queues."""
+    """The encoded name of the Redis key that stores the last fencing token issued. All locks of a namespace share this
+    key. A cluster has one per hash slot.
+    """
 
 
 class RedisLockKeys:
@@ -54,9 +58,10 @@ class RedisLockKeys:
         self.alone = ""
         # Whether this client had to wait the last time it asked for the lock.
         self.queues = False
-        # The time at which the lease of the lock request `self.alone` expires.
+        # The time at which that request's lease expires.
         self.alone_until = 0.0
-        # The parameters of the last lock request. If the next one has the same, it reuses their encoding, `arguments`.
+        # The parameters of the last lock request. `arguments` caches their encoded form, for
+        # reuse while they stay the same.
         self.last: tuple[object, ...] = ()
         self.arguments = b""
 
@@ -70,9 +75,13 @@ class RedisKeys:
     def __init__(self, namespace: str, clustered: bool) -> None:
         self.clustered = clustered
         self.by_slot = clustered
-        """Whether a script call may only have keys of one slot."""
+        """Whether all keys of one Lua script call must be in the same hash slot, as in a Redis cluster."""
         self.is_settled = clustered
-        """Whether ``by_slot`` is known to be right. `one_endpoint` finds it out at the first calls."""
+        """Whether the client knows for sure if the server restricts each Lua script call to one hash slot.
+
+        Some Redis clusters look like a single server. The client finds out when it first sends a script whose
+        keys are in different slots.
+        """
         self.prefix = f"{CHANNELS}{{{quote(namespace).replace(':', '%3A')}:"
         """What the names of all keys of this namespace start with."""
         self._last_token = f"{self.prefix}}}:t".encode()
@@ -131,16 +140,19 @@ class RedisKeys:
         return bulk(self.first(address))
 
     def pack_cell(self, cell: str) -> bytes:
-        """Return the two Redis keys of the stored value named ``cell``, encoded as Lua script arguments.
+        """Return the two Redis keys of the stored record named ``cell``, encoded as Lua script arguments.
 
-        One key holds the value itself, and the other holds a dictionary that is stored with it.
+        A record has one main value and any number of key-value entries. The first key holds the main value, and
+        the second holds the entries.
         """
         name = self._name(cell)
         return _TWO + bulk(f"{name}:cell") + bulk(f"{name}:entries")
 
     def first(self, address: str) -> bytes:
-        """Return the main Redis key of the lock named ``address``. It ends in ``:h``, and
-        stores the holders and waiters.
+        """Return the name of a lock's main Redis key, which ends in ``:h`` and stores the holders and waiters.
+
+        ``address`` is the lock's kind and name, as in "lock:invoice". Lua scripts get this key as
+        the first of the lock's keys.
         """
         return f"{self._name(address)}:h".encode()
 

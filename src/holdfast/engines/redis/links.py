@@ -20,8 +20,8 @@ from ..common.own_thread import in_own_thread
 from .connections import RedisConnection
 from .protocol import (
     CHANNELS,
+    MAX_RESENDS,
     MAYBE_REPLACED,
-    MOST_FOLLOWING,
     ErrorReply,
     exception_for,
     following,
@@ -37,11 +37,18 @@ from .target import RedisTarget
 T = TypeVar("T")
 
 MAX_CONNECTIONS = 64
-"""Connections of one process to one server for calls. More threads wait for their turn, but renewals never do."""
+"""The maximum size of a process's pool of connections to one Redis server.
+
+When all are in use, a thread waits for a free one. Lease renewals never wait, and may exceed the limit.
+"""
 
 
-LEAVE_EVERY_S = 0.2
-"""How often a client at most closes its connections because the server takes no writes. Many calls may fail at once."""
+MIN_RECONNECT_INTERVAL_S = 0.2
+"""The minimum time, in seconds, between two reconnects caused by a Redis server that refuses writes.
+
+After a failover, many requests may get such an error at once. This limit keeps each of them from
+causing its own reconnect.
+"""
 
 
 class RedisLinkBase:
@@ -59,7 +66,7 @@ class RedisLinkBase:
     def _result(self, request: Request[T], reply: Any) -> T:
         """Parse the reply to a request and return the result, or raise the exception for an error reply."""
         if type(reply) is ErrorReply:
-            if reply.code in MAYBE_REPLACED and monotonic() - self._left_at > LEAVE_EVERY_S:
+            if reply.code in MAYBE_REPLACED and monotonic() - self._left_at > MIN_RECONNECT_INTERVAL_S:
                 self._left_at = monotonic()
                 self._leave_server()
             reply = exception_for(reply.text)
@@ -149,7 +156,7 @@ class RedisLink(RedisLinkBase):
         return self._result(request, reply)
 
     def _ask_again(self, connection: RedisConnection, body: Any, reply: Any, timeout_s: float) -> Any:
-        for _ in range(MOST_FOLLOWING):
+        for _ in range(MAX_RESENDS):
             if is_unknown_script(reply):
                 reply = connection.ask(body.by_text(), timeout_s)
             if (other := following(body, reply)) is None:
@@ -180,7 +187,7 @@ class RedisLink(RedisLinkBase):
         try:
             replies = connection.exchange(b"".join(map(pack_body, bodies)), len(bodies), timeout_s)
             bodies = list(bodies)
-            for _ in range(MOST_FOLLOWING):
+            for _ in range(MAX_RESENDS):
                 again = to_resend(bodies, replies)
                 if not again or connection.closed:
                     break

@@ -52,7 +52,7 @@ class TurnstileListing:
 
     def page(self, prefix: str, start: str) -> Operation[Page]:
         """Return one page of the lock queues in Redis that match ``prefix``, beginning at the cursor ``start``."""
-        # `start` is '' for the first page, and for each other page the attribute `next` of the page before it.
+        # `start` is '' for the first page. For a later page, pass the `next` attribute of the previous page.
         if not self._keys.clustered:
             cursor, found = yield from self._scan(None, start or "0", prefix)
             return Page(found, cursor)
@@ -94,8 +94,8 @@ class TurnstileListing:
         batches = [addresses[start : start + size] for start in range(0, len(addresses), size)]
         requests = [Request("list", self._count_claims(batch), check_layout) for batch in batches]
         counts: list[list[int]] = list(itertools.chain.from_iterable(_without_errors((yield requests))))
-        # Exclusive locks are stored in a different format, which the first request reports as a negative capacity.
-        # Count their holders and waiters with a second request.
+        # The first script cannot count the holders and waiters of exclusive locks, which are stored in a different
+        # format. It marks those locks by returning a negative capacity. Count them with a second script.
         locks = [i for i, (capacity, *_) in enumerate(counts) if capacity < 0]
         if locks:
             parts = [[addresses[i] for i in locks[start : start + size]] for start in range(0, len(locks), size)]

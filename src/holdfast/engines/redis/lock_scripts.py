@@ -12,12 +12,14 @@ Four fields of the hash describe the lock itself:
     t       the last fencing token
     u, m    a deadline and a TTL for the fast path (see below)
 
-A holder that has had no waiter behind it is stored in one more field:
+The holder and the waiters are stored in one of two forms. The short form is for a holder that has had no waiter
+behind it. It is a single field:
 
     l<id>   the holder's record; deleting this field releases the lock
 
-The scripts detect that field by counting fields. It may therefore exist only alongside exactly the four fields above.
-In all other cases, these fields are used:
+The scripts recognize the short form by the size of the hash, which must then have exactly five fields.
+
+The long form is used whenever the hash has to store more, for example a waiter. It has these fields:
 
     o       the id of the holder
     f       when the holder's lease began or was last renewed
@@ -36,16 +38,18 @@ same length, so they can be compared without converting them to numbers.
 
 A waiter whose lease has expired is removed when its turn comes, or when the waiter behind it asks for its status.
 
-Fencing tokens come from the server's clock, and must increase even if that clock is set back. For this purpose, all
-locks of a namespace share one key with the last token, as `scripts` explains.
+Fencing tokens are timestamps from the server's clock, and must increase even if that clock is set back. For this
+purpose, all locks of a namespace share one key with the last token, as `scripts` explains.
 
-The fast path avoids that shared key. From a lock's second use on, each write of the shared key reserves the next ten
-seconds of tokens for the lock. The field ``u`` is the end of that period. Until then, a request whose TTL equals ``m``
-records its token in the hash only. It also leaves the expiry time of the hash unchanged.
+Writing that shared key on every request would be slow. So from a lock's second use on, the script writes a time ten
+seconds in the future to it. That covers all tokens that the lock will issue in those ten seconds. The script saves this
+deadline in ``u``, and the request's TTL in ``m``.
 
-The end of the reserved period is also kept for an hour in a separate key of the lock, which ends in ``:t``.
-Tokens thus increase even if the hash expires and the clock is then set back into that period. A lock that is used
-only once needs no such key.
+Until the deadline, requests with the same TTL take a fast path. They write only to the lock's hash, and need
+not extend its expiry time.
+
+The deadline is also kept for an hour in a separate key of the lock, which ends in ``:t``. Tokens thus increase even if
+the hash expires and the clock is then set back to before the deadline. A lock that is used only once needs no such key.
 
 The first version of holdfast cannot read this format. While clients of that version may be running, exclusive locks are
 stored in the format of `scripts`. The scripts here then reply `OTHER`.
@@ -59,7 +63,10 @@ from .scripts import TOKENS, Script
 LOCK_LAYOUT = f"{LAYOUT}.1"
 
 OTHER = b"L %d" % LAYOUT
-"""The reply if a lock is stored as all other turnstiles are. Then the request has to go to the scripts for those."""
+"""The reply with which these Lua scripts say "this lock is stored in the older Redis format".
+
+The client must then repeat its request with the scripts for that format, which are in the module `scripts`.
+"""
 
 _CONSTANTS = f"local LAYOUT, OTHER, TOMBSTONE_MS = '{LOCK_LAYOUT}', '{OTHER.decode()}', {TOMBSTONE_S * 1000:.0f}"
 
@@ -216,9 +223,9 @@ end
 """
 
 # This script acquires an exclusive lock, or joins its queue. ARGV[4] selects the mode:
-#   0: wait if the lock is taken
-#   1: do not wait
-#   2: like 0, but the client expects to wait, so the script skips its shortcut for a free lock
+#   0: join the queue if the lock is taken
+#   1: give up if the lock is taken
+#   2: the same as 0, with a hint that the lock is probably taken, which saves the script an initial HLEN call
 # When the lock is granted, the reply ends in 0 if the client can release it by deleting a single hash field. It ends
 # in -1 if the release needs the script LEAVE_LOCK.
 ENTER_LOCK = Script(
@@ -353,9 +360,9 @@ return existed
 """,
 )
 
-# This script renews several exclusive locks. For each lock it takes one key and three arguments. The first two are the
-# id of the lock request and the TTL in ms. The third is the TTL again plus the client's notification channel, encoded
-# with MessagePack. The script can compare and store those bytes without decoding them.
+# This script renews several exclusive locks. For each lock it takes one key and three arguments: the id of the lock
+# request, the TTL in ms, and a MessagePack string. That string contains the TTL and the client's notification channel,
+# just as the stored lease does. So comparing bytes is enough to tell whether either has changed.
 RENEW_LOCKS = Script(
     _CONSTANTS,
     _TIME,

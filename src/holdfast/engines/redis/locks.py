@@ -1,11 +1,11 @@
 """Building the Redis requests that acquire, renew and release exclusive locks.
 
-Exclusive locks can be stored in two formats. The newer, faster one is described in `lock_scripts`. The older one is
-the format that semaphores use. It is kept while processes with the first version of holdfast may be running,
-because they know no other.
+Exclusive locks can be stored in two formats. The newer, faster one is described in `lock_scripts`. The older one is the
+format that semaphores use. The first version of holdfast can read only the older format. So locks keep that format
+while any client may be running that version.
 
-If a request assumes the wrong format, the server says so, and the client repeats the request for the other format.
-Later requests start with whichever format the server last asked for.
+The client cannot know in advance which format a lock has. If it guesses wrong, the Lua script says so, and the client
+repeats the request for the other format. It then tries that format first in later requests.
 """
 
 from __future__ import annotations
@@ -22,22 +22,36 @@ from ...model import Claim, ClaimStatus, Snapshot, State, Turnstile
 from . import lock_scripts
 from .keys import RedisKeys, RedisLockKeys
 from .protocol import CHANNELS, FieldRemoval, ScriptCall, bulk
-from .replies import AS_LOCK, parse_bool, parse_entered, parse_renewed, parse_snapshot
+from .replies import STORED_IN_NEWER_FORMAT, parse_bool, parse_entered, parse_renewed, parse_snapshot
 from .scripts import Script
 
 _YES, _NO = bulk("1"), bulk("0")
 
 _OWN_NAMES = re.compile("each:|django:migrate:|store:.*:fill:")
-"""How the names of the locks begin that holdfast takes for jobs, for Django's migrations, and to fill a store."""
+"""Matches the names of the locks that holdfast takes for its own use.
 
-AS_OTHERS = lock_scripts.OTHER
-"""The reply that a lock is stored as other turnstiles are."""
+It takes them for batch jobs, for Django migrations, and while computing a missing value for its key-value store.
+"""
+
+STORED_IN_OLDER_FORMAT = lock_scripts.OTHER
+"""The reply with which a Lua script says "this lock is stored in the older Redis format,
+the one that semaphores use".
+"""
 
 LAYOUT_VARIABLE = "HOLDFAST_REDIS_LOCK_LAYOUT"
-"""With the value 1, locks are stored as the first release does. That release would refuse an option in the URL."""
+"""The name of an environment variable. Setting it to 1 stores locks in the older Redis format, which the first
+version of holdfast can read.
+
+This is not a URL option, because that version would reject a URL with an unknown option.
+"""
 
 MET_OLDER, MET_OLDER_AT_LOCK, EXPECTS_OLDER = bulk("1"), bulk("2"), bulk("3")
-"""The last argument of `scripts.ENTER` while this client stores locks as the first release does."""
+"""Flags that tell the Lua script `scripts.ENTER` about old clients, meaning those that run the
+first version of holdfast.
+
+`MET_OLDER` says that this client has seen old clients on the server. `MET_OLDER_AT_LOCK` says the same, in a request
+for an exclusive lock. `EXPECTS_OLDER` says that the user has configured this client to always expect old clients.
+"""
 
 
 def expects_older() -> bool:
@@ -63,12 +77,10 @@ def with_argument(call: ScriptCall, argument: bytes) -> ScriptCall:
 
 
 def is_exclusive(turnstile: Turnstile) -> bool:
-    """Return whether ``turnstile`` is an application's exclusive lock, and so may use the newer
-    Redis format of `lock_scripts`.
+    """Return whether the lock ``turnstile`` may use the faster Redis format for exclusive locks (see `lock_scripts`).
 
-    The result is False for semaphores and groups. It is also False for the locks that holdfast takes internally, for
-    example for batch jobs. Those keep the older format, so that processes running holdfast's first version can still
-    take part in the same work.
+    Only exclusive locks that the application created may use it. Semaphores and groups may not. Nor may holdfast's
+    internal locks, such as those of batch jobs. That lets old and new versions of holdfast work on one job together.
     """
     return (
         turnstile.kind == "lock"
@@ -83,14 +95,13 @@ class LockCall(ScriptCall):
 
     __slots__ = ("requests",)
 
-    refusal = AS_OTHERS
+    refusal = STORED_IN_OLDER_FORMAT
 
     requests: LockRequests
 
     def other(self) -> ScriptCall:
-        """Return a version of this script call for locks that are stored in the older Redis format.
-
-        That is the format that the first version of holdfast used.
+        """Return the equivalent Lua script call for a lock that is stored in the older Redis format, the one that
+        holdfast's first version used.
         """
         raise NotImplementedError
 
@@ -100,9 +111,9 @@ class LockCall(ScriptCall):
 
 
 class PlainLockCall(LockCall):
-    """A Lua script call on an exclusive lock that needs no special handling of its reply.
+    """A Lua script call that releases an exclusive lock, or lists its holder and waiters.
 
-    It is used for releasing a lock, and also for listing a lock's holder and waiters.
+    It is "plain" because it does not parse its own reply, unlike the call that acquires a lock.
     """
 
     __slots__ = ("_build_other",)
@@ -146,16 +157,17 @@ class EnterCall(LockCall):
         Raises `Misuse` if other clients are using the same lock with more than one permit.
         """
         if reply[:2] == b"1 " and reply[-4:] == b" 0 0":
-            # This client got the lock, and nobody else is in the queue. Remember that, because until the lease expires,
-            # the lock can be released with a shorter request.
+            # This client got the lock, and nobody is waiting. It can then release the lock with a plain
+            # HDEL command instead of a Lua script. Remember that until the lease expires, since HDEL would
+            # not notice an expired lease.
             keys, claim = self.keys, self.claim
             keys.alone, keys.alone_until, keys.queues = claim.id, now() + claim.ttl_s, False
             return ClaimStatus(State.ADMITTED, int(reply[2:-4]))
-        if reply in (AS_LOCK, AS_OTHERS):
+        if reply in (STORED_IN_NEWER_FORMAT, STORED_IN_OLDER_FORMAT):
             raise Unavailable(
-                f"the lock request failed, because other clients switched {self.turnstile.address} between "
-                "the Redis formats of older and newer holdfast versions while the request was in progress; "
-                "try again"
+                "the lock request failed, because different versions of holdfast are using "
+                f"{self.turnstile.address}, and its storage format in Redis changed during the request; try "
+                "again"
             )
         status = parse_entered(self.turnstile, reply)
         self.keys.queues = status.state is State.WAITING
@@ -191,7 +203,7 @@ class OlderCall(ScriptCall):
 
     __slots__ = ("then",)
 
-    refusal = AS_LOCK
+    refusal = STORED_IN_NEWER_FORMAT
 
     def __init__(self, call: ScriptCall, then: LockCall) -> None:
         super().__init__(call.script, call.count, call.rest)
@@ -205,9 +217,9 @@ class OlderCall(ScriptCall):
 class LockRequests:
     """Builds the requests to Redis that acquire, renew and release exclusive locks."""
 
-    # Exclusive locks normally use a Redis format that is optimized for them. While the first version of holdfast
-    # is in use, they fall back to an older format. The callbacks `enter`, `leave` and `look` build the script
-    # calls for the older format.
+    # Exclusive locks normally use a Redis format that is optimized for them. They fall back to an older format while
+    # other clients of the server run the first version of holdfast. The callbacks `enter`, `leave` and `look` build the
+    # script calls for the older format.
 
     def __init__(
         self,
@@ -220,7 +232,9 @@ class LockRequests:
         self.enter_other, self._leave_other, self._look_other = enter, leave, look
         self._expects_older = expects_older()
         self.has_met_older = self._expects_older
-        """Whether requests begin with the layout of the first release."""
+        """Whether other clients seem to be running the first version of holdfast. If so, this client first tries that
+        version's Redis storage format when it requests a lock.
+        """
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
         """Build the Redis request that acquires an exclusive lock.

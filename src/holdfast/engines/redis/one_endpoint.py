@@ -20,15 +20,19 @@ T = TypeVar("T")
 Operation = Generator[Sequence[Request[Any]], Sequence[Any], T]
 
 PROBES = 16
-"""How many slots are tried. They are spread evenly, so a node that serves a part of the slots refuses some of them."""
+"""How many hash slots to test, to check that one Redis address gives access to a whole cluster.
+
+The tested slots are spread evenly. If the address leads to just one node, some test therefore hits a slot
+that the node does not serve.
+"""
 
 
 def adapt_keys(keys: RedisKeys, start: Callable[[], Operation[T]]) -> Operation[T]:
-    """Create an operation by calling ``start``, and run it. If Redis reports a CROSSSLOT error, switch ``keys`` to the
-    key names used for clusters, and run the operation again.
+    """Run the Redis operation ``start()``. If it fails with CROSSSLOT, switch to the key names for
+    clusters and run it again.
 
-    This is needed for services that look like a single Redis server, but require all keys of a script
-    call to be in one hash slot.
+    ``keys`` is the object that builds the client's key names, and is changed in place. This is needed for services that
+    look like a single Redis server, but require all keys of a script call to be in one hash slot.
     """
     # This function raises `Unsupported` if the server turns out to be just one node of a cluster, with
     # only some of the hash slots.

@@ -17,19 +17,27 @@ from ...model import Signal
 from ..common.tls import reason
 from .scripts import Script
 
-MOST_FOLLOWING = 4
-"""How many requests may follow one another, each because of the reply to the one before."""
+MAX_RESENDS = 4
+"""The maximum number of times that a Lua script call is resent.
+
+A call is resent if the Redis server does not have the script cached, or if the lock is stored in another
+format than the client assumed.
+"""
 
 CHANNELS = "holdfast:"
-"""The prefix of all keys and channels of holdfast."""
+"""The prefix of holdfast's Pub/Sub channel names. Its Redis keys start with the same prefix."""
 
 MAYBE_REPLACED = frozenset(("LOADING", "MASTERDOWN", "MISCONF", "NOREPLICAS", "READONLY", "UNBLOCKED"))
-"""The codes of errors of a server that takes no writes: it is a replica, still loads its data, cannot save, or has lost
-its replicas. Another server may be the primary by now, so the client closes its connections and looks for it."""
+"""The Redis error codes which mean that the server refuses writes. It is a replica, is loading its data, cannot save to
+disk, or has lost its replicas.
+
+A failover may have happened, so the client closes its connections and looks up the primary again.
+"""
 
 ACL_HELP = (
-    f"its user needs the keys ~{CHANNELS}*, the channels &{CHANNELS}* and the commands +ping +time +scan +eval +evalsha"
-    " +publish +subscribe +unsubscribe +@connection +@keyspace +@string +@hash +@sortedset -@dangerous"
+    f"the Redis user needs ACL permissions for the keys ~{CHANNELS}*, the channels &{CHANNELS}* and the "
+    "commands +ping +time +scan +eval +evalsha +publish +subscribe +unsubscribe +@connection +@keyspace "
+    "+@string +@hash +@sortedset -@dangerous"
 )
 
 
@@ -84,10 +92,13 @@ class ScriptCall:
     __slots__ = ("count", "rest", "script")
 
     ready: bytes | None = None
-    """The call as `by_sha` encodes it, if that was done before."""
+    """The complete Redis command as bytes, if a subclass has encoded it in advance for speed. Otherwise None."""
 
     refusal: bytes | int | None = None
-    """The reply after which the call that `replacement` returns has to be sent instead."""
+    """The reply which means that the server could not handle this call, or None if there is no such reply.
+
+    On getting that reply, the client sends the fallback call from the method `replacement`.
+    """
 
     def __init__(self, script: Script, count: int, rest: bytes) -> None:
         self.script = script
@@ -109,8 +120,7 @@ class ScriptCall:
 class FieldRemoval(ScriptCall):
     """A Redis command that deletes a field of a hash."""
 
-    # This is sent as HDEL. Its two arguments, the key and the field, are stored already encoded in the attribute
-    # `rest`, which the base class defines.
+    # This class sends HDEL instead of a script. `self.rest` holds the encoded key and field name.
 
     __slots__ = ()
 
@@ -145,15 +155,14 @@ def following(body: Any, reply: Any) -> ScriptCall | None:
 
 def to_resend(bodies: list[Any], replies: Sequence[Any]) -> list[int]:
     """Return which requests to repeat, because the server did not know their Lua scripts."""
-    # Two more cases need resending. First, a script may reply that a lock is stored in a different format. The call for
-    # that format then replaces the original in `bodies`. Second, a WAIT command applies to the request just before it,
-    # so it is resent whenever that request is.
     again: list[int] = []
     for i, reply in enumerate(replies):
         if other := following(bodies[i], reply):
+            # The lock is stored in another format than this request assumed. Send a request for that format instead.
             bodies[i] = other
             again.append(i)
         elif is_unknown_script(reply) or (type(bodies[i]) is WaitCommand and again and again[-1] == i - 1):
+            # A Redis WAIT command applies to the request just before it, so it is resent whenever that request is.
             again.append(i)
     return again
 
@@ -289,14 +298,16 @@ def _read_strings(data: bytes, at: int, items: list[Any], count: int) -> int:
 
 
 _SIGNALS = {b"a": (model.ADMITTED,), b"w": (model.WANTED,), b"b": (model.WANTED, model.ADMITTED)}
-"""The notifications that the first letter of a message stands for. The rest of the message is the id of a queue
-entry."""
+"""Maps the first byte of a Pub/Sub message to the kinds of lock notification that the message carries.
+
+For example, "a" means that the lock was granted. The rest of the message is the id of the lock request.
+"""
 
 
 def parse_signals(message: bytes, address: str | None) -> Iterable[Signal]:
     """Parse a Redis pub/sub message into the notifications about locks that it carries."""
-    # If `address` is set, it names a lock or group, and the message just says that its queue has changed. Otherwise the
-    # message was sent to this client alone.
+    # There are two kinds of message. If `address` is set, the message only says that the queue of that lock has
+    # changed. Otherwise the message has one letter for the kind of notification, followed by the id of a lock request.
     if address:
         return (Signal(model.CHANGED, address),)
     return [Signal(kind, message[1:].decode()) for kind in _SIGNALS.get(message[:1], ())]
@@ -345,7 +356,7 @@ def exception_for(text: str) -> HoldfastError:
             f"no node of the cluster serves the hash slot of the requested lock or value at present: {text}"
         )
     if code == "NOREPLICAS":
-        return Unavailable(f"Redis takes no writes, since it has too few replicas (min-replicas-to-write): {text}")
+        return Unavailable(f"Redis refuses writes, because it has too few replicas (min-replicas-to-write): {text}")
     if "non deterministic" in text:
         return Misuse(f"this Redis is too old, holdfast needs Redis 5 or newer: {text}")
     if code == "WRONGTYPE" or "WRONGTYPE" in text:

@@ -12,8 +12,12 @@ from ...model import NEVER_S, CellReply, CellSnapshot, ClaimStatus, ClaimView, S
 
 T = TypeVar("T")
 
-AS_LOCK = f"L {LAYOUT}.1".encode()
-"""The reply that a turnstile is stored in the layout of exclusive locks."""
+STORED_IN_NEWER_FORMAT = f"L {LAYOUT}.1".encode()
+"""The reply with which a Lua script says "this lock is stored in the newer Redis format, which is
+only for exclusive locks".
+
+The client must then repeat its request with the scripts for that format.
+"""
 
 _STATES = {b"%d" % state: state for state in State}
 
@@ -48,7 +52,7 @@ def parse_entered(turnstile: Turnstile, reply: bytes) -> ClaimStatus:
     """
     fields = reply.split(b" ")
     if len(fields) != 4:
-        if reply == AS_LOCK:
+        if reply == STORED_IN_NEWER_FORMAT:
             raise rule.other_capacity(turnstile, 1)
         check_layout(reply)
         raise rule.other_capacity(turnstile, int(fields[1]))

@@ -10,22 +10,23 @@ as its capacity and its number of holders. Each holder or waiter has a record in
 * ``a``: the holders, as a sorted set ordered by the end of their lease.
 * ``w``: the waiters, as a sorted set ordered by fencing token.
 * ``e``: the waiters again, ordered by the end of their lease.
-* ``t``: the last fencing token, kept for old clients (see below). `lock_scripts` stores an upper
-bound for its tokens here.
+* ``t``: the queue's last fencing token, which older versions of holdfast need. For an exclusive lock, the module
+`lock_scripts` may store a higher number here, to cover tokens that it will issue soon.
 
-A released request may leave a key ``x`` behind, called a tombstone, which blocks delayed copies of that request. Each
+There are two kinds of key besides these five:
+
+* A tombstone, marked ``x``, records that a lock request was released, and blocks delayed copies of that request. Each
 tombstone is a separate key, so that it can expire on its own.
-
-Fencing tokens come from the server's clock, and must increase even if that clock is set back. One more key therefore
-keeps the last token of the whole namespace for a day. A cluster has one such key per hash slot.
+* One key keeps the last fencing token of the whole namespace for a day. Tokens come from the server's clock, and this
+key keeps them increasing even if that clock is set back. A cluster has one such key per hash slot.
 
 "Old clients" are those that run the first version of holdfast. These rules keep the scripts compatible with them:
 
 * Old clients look for the last token only in ``t``, and keep that key an hour longer than the others. While they are in
 use, this version writes ``t`` too. It appends a space to the value, so a value without a space reveals an old client.
-* Clients of a semaphore may state different capacities, so each record includes its own. Old clients know only the
-capacity in the summary. They grant permits by it, and are refused if they state a different one. The summary has the
-capacity of the first waiter or, if nobody waits, of the latest holder.
+* Clients of a semaphore may state different capacities, so each record includes its own. Old clients use only the
+capacity in the summary, and are refused if they state a different one. The summary has the capacity of the first waiter
+or, if nobody waits, of the latest holder.
 * Exclusive locks normally use the format described in `lock_scripts`. They use the format here
 while old clients are in use.
 
@@ -280,12 +281,12 @@ local function status(s, id, token, admitted, rank)
 end
 """
 
-# This script adds a client to a lock's queue. The optional ARGV[11] is for compatibility with old clients, which run
-# the first version of holdfast and know only this script's storage format. Its values are:
-#   1: The caller has seen old clients on this server.
-#   2: Like 1, and the lock is exclusive. Once it is free and the old clients are gone, the script tells the caller to
-#      use the newer format of `lock_scripts`.
-#   3: The user has said to expect old clients at any time.
+# This script adds a client to a lock's queue. A caller passes the optional ARGV[11] if it shares the server with old
+# clients, meaning those that run the first version of holdfast. The values are:
+#   1: The caller has seen old clients.
+#   2: The caller has seen old clients, and would prefer the faster storage format for exclusive locks. The script tells
+#      it to switch formats if the queue is empty and the old clients are gone.
+#   3: The user has configured the caller to always expect old clients.
 ENTER = Script(
     LAYOUT_LINE,
     _COMMON,

@@ -32,7 +32,9 @@ from .target import RedisTarget
 T = TypeVar("T")
 
 ROLE_AND_PING = pack("ROLE") + pack("PING")
-"""Two commands that find a server unfit: ROLE says that it is a replica, and PING fails while it loads its data."""
+"""Two commands that check whether a Redis server is a working primary. ROLE shows whether it is a replica. PING fails
+if it is still loading its data.
+"""
 
 
 class ServerQuery(NamedTuple):
@@ -41,13 +43,17 @@ class ServerQuery(NamedTuple):
     server: RedisTarget
     commands: bytes
     size: int
-    """How many commands these are."""
+    """The number of Redis commands encoded in ``commands``."""
     share: float
-    """The part of the remaining time that the commands may take."""
+    """The timeout for this query, as a fraction of the time that is left for finding the Redis primary."""
 
 
 Answer = tuple[Any, Any]
-"""The connection that a `ServerQuery` opened, or None; and the first reply, or the error that came to any command."""
+"""The result of querying a Redis server over a new connection, as a pair ``(connection, reply)``.
+
+``connection`` is None if connecting failed. ``reply`` is the reply to the first command. If anything failed,
+``reply`` is the error instead.
+"""
 
 
 def first_reply(replies: Sequence[Any]) -> Any:
@@ -80,7 +86,7 @@ class PrimarySearch:
         self.answered = False
         sentinels = self._sentinels
         named: dict[str, list[RedisTarget]] = {}
-        """The Sentinels that name a server, by its address."""
+        """Maps a server's address to the Sentinels which say that this server is the primary."""
         tried: set[str] = set()
         for number, sentinel in enumerate(sentinels):
             reply = yield from self._ask(sentinel, command, 1 / (len(sentinels) - number + 1))

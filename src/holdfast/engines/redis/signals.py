@@ -26,10 +26,12 @@ from .protocol import ErrorReply, ReplyParser, pack, parse_signals, reply_or_err
 log = get_logger("holdfast.redis")
 
 CONNECT_S = 5.0
-"""How long it may take to connect again."""
+"""The timeout, in seconds, for reopening a lost Pub/Sub connection to Redis."""
 
 PING_S = 5.0
-"""After so long without a message a subscriber sends a PING, and after as long again it closes the connection."""
+"""After this many seconds without a message, the subscriber sends a PING. It waits the same time for an answer, and
+then closes the connection.
+"""
 
 REMEMBERED_SIGNALS = 1024
 
@@ -244,7 +246,8 @@ def prefix_after_trial(prefix: bytes, reply: Any) -> bytes:
 
 
 def reply_or_moved(reply: Any) -> Any:
-    """Return a Redis reply unchanged or, for any error reply, return the matching exception without raising it.
+    """Convert a Redis error reply to an exception object, and return that without raising it. Return
+    any other reply unchanged.
 
     A cluster's MOVED error becomes `Unavailable`.
     """

@@ -19,10 +19,16 @@ from .protocol import MAYBE_REPLACED, ErrorReply, ScriptCall, WaitCommand, follo
 
 SLOTS = 1 << 14
 MAX_ATTEMPTS = 5
-"""How often a request is sent because of redirections. After that the caller gets `Unavailable` and may try again."""
+"""The maximum number of attempts for a request that the Redis cluster keeps redirecting. After that, the caller gets
+`Unavailable` and may try again.
+"""
 
 MAX_INCOMPLETE = 3
-"""How many nodes are asked for the owners of the slots if none of them knows all owners."""
+"""How many incomplete answers to CLUSTER SLOTS a client collects before it stops asking further nodes.
+
+An answer is incomplete if some hash slots are assigned to no node. The client then uses the answer
+that covers the most slots.
+"""
 
 CLUSTER_SLOTS = pack("CLUSTER", "SLOTS")
 ASKING = pack("ASKING")
@@ -35,7 +41,9 @@ class NodeBatch(NamedTuple):
     bodies: Sequence[Any]
     share: float = 1.0
     reconnects: bool = False
-    """Whether to close the open connections to the node first, since its name may lead to another server by now."""
+    """Whether to reconnect to the node before sending these requests. After a failover, its host name may
+    resolve to a different server.
+    """
 
 
 class NodeCommand(NamedTuple):
@@ -46,7 +54,9 @@ class NodeCommand(NamedTuple):
 
 
 PRIMARIES = object()
-"""The body of a request for the addresses of all primaries of a cluster."""
+"""A sentinel object that is passed in place of a Redis command. It asks the routing code to return the addresses of
+all primaries of the cluster.
+"""
 
 
 def slot_of(body: ScriptCall) -> int:

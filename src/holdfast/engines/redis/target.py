@@ -26,12 +26,18 @@ class RedisTarget:
     where: str
     """The server's address, as messages show it."""
     identity: str
-    """Equal for targets that surely mean the same server and database. Contains no password."""
+    """A string that identifies the Redis server and database. Two objects with the same string are certain to use the
+    same database. It contains no password.
+    """
     client: Any = field(repr=False)
-    """The user's own client, if any. This reference keeps its pool alive, which knows the addresses behind Sentinel."""
+    """The user's own redis-py client, if any.
+
+    This reference keeps the client's connection pool from being garbage-collected. With Sentinel, that pool is needed
+    to look up the server's address.
+    """
 
     def at(self, host: str, port: int) -> RedisTarget:
-        """Return the same connection options with the address of another server."""
+        """Return a copy of these connection options that points to the server at ``host`` and ``port``."""
         return replace(self, options={**self.options, "host": host, "port": port}, where=f"{host}:{port}")
 
     @property
@@ -76,7 +82,7 @@ def uses_tls(connection_class: Any) -> bool:
 
 
 def target_of(client: Any) -> tuple[bool, RedisTarget]:
-    """Return whether a redis-py client is asynchronous, and the options with which it connects."""
+    """Inspect a redis-py client, and return a pair: whether the client is asynchronous, and its connection options."""
     pool = getattr(client, "connection_pool", None)
     if pool is None:
         raise Unsupported(
@@ -134,8 +140,11 @@ def _refuse_misread(url: str) -> None:
 
 
 def database_of(path: str, option: int | str | None, form: str) -> int:
-    """Return the number of the Redis database that a URL names."""
-    # `form` is an example of a valid URL for error messages.
+    """Return the database number that a Redis URL specifies, or 0 if it specifies none.
+
+    The number can be in the URL's ``path``, or in its query parameter "db", whose value is ``option``. ``form`` is an
+    example of a valid URL, to show in error messages.
+    """
     numbers: set[int] = set()
     for text in (path or None, option):
         if text is not None:
@@ -144,7 +153,10 @@ def database_of(path: str, option: int | str | None, form: str) -> int:
                 raise Misuse(f"in a Redis URL, the database must be a number, not {shown(text)}; write it as in {form}")
             numbers.add(int(digits))
     if len(numbers) > 1:
-        raise Misuse(f"this URL names two databases; write one number, as in {form}")
+        raise Misuse(
+            "this URL names two databases, one in its path and another in ?db=; give only one database number, "
+            f"as in {form}"
+        )
     return numbers.pop() if numbers else 0
 
 

@@ -57,13 +57,13 @@ def put(
     value: bytes | None,
     changes: Sequence[Change],
 ) -> CellReply:
-    """Write the stored value ``name``, unless another writer has taken over or the value has changed.
+    """Update the record ``name``, which has one main value and any number of key-value entries.
 
-    ``fence`` identifies the caller by its lock and fencing token. ``version`` is the version that the caller expects to
-    find. ``op_id`` is a unique id for this write, so that a repeated request is not applied twice.
+    ``value`` is the new main value, or None to keep the old one. ``changes`` are the updates to the entries. ``op_id``
+    is a unique id for this write, so that a retry is not applied twice.
 
-    ``value`` is the new value, or None to keep the old one. ``changes`` are updates to the dictionary
-    that is stored with the value.
+    ``fence`` identifies the caller by its lock and fencing token. The write is refused if a newer lock holder has
+    become the record's writer. It is also refused if the stored version is no longer ``version``.
     """
     row = db.execute(_CELL, (name,)).fetchone()
     if row is None:
@@ -113,7 +113,9 @@ def drop(db: sqlite3.Connection, name: str) -> bool:
 
 
 def _change(db: sqlite3.Connection, name: str, change: Change) -> bool:
-    """Set, create or delete one key in the stored dictionary ``name``, as ``change`` specifies."""
+    """Set, create or delete one key-value entry of the record ``name`` in the SQLite
+    database, as ``change`` specifies.
+    """
     # Return False if nothing had to be changed.
     if change.value is None:
         return db.execute("DELETE FROM entry WHERE cell = ? AND key = ?", (name, change.key)).rowcount > 0

@@ -21,7 +21,9 @@ from ...model import ClaimStatus, Signal, State
 MAX_EXPIRED = 500
 """How many expired queue entries one operation removes at most. The next operation removes more."""
 CHECKED_AHEAD = 64
-"""For how many clients ahead of a waiting one it is checked whether their process has died."""
+"""A waiting client checks whether the processes ahead of it in a lock's queue have died. It checks at most this many
+entries, from the front of the queue.
+"""
 
 Row = tuple[int, int]
 
@@ -47,10 +49,10 @@ class StoredTurnstile(NamedTuple):
     capacity: int
     # 1 if subscribers are notified whenever a client joins or leaves the lock's queue, and 0 otherwise.
     announces: int
-    load: int  # This is how much of the lock's capacity its current holders use: the sum of their weights.
+    load: int  # The number of permits in use, summed over all holders. An exclusive lock has just one permit.
     frontier: int  # Clients with a fencing token up to `frontier` hold the lock. The others wait.
-    # Holders with a fencing token up to `wanted` have already been told that other clients are waiting. Newer holders
-    # have higher tokens, and have not been told yet.
+    # Holders are told once that another client is waiting for their lock. This field is the fencing token of the newest
+    # holder that has been told. Holders with higher tokens have not been told yet.
     wanted: int
 
 
@@ -85,7 +87,9 @@ class ClaimsTransaction:
     # The following methods remove expired entries from a lock's queue, and grant the lock to the next clients.
 
     def _sweep(self, address: str) -> StoredTurnstile | None:
-        """Remove expired clients from the queue of a lock, and give the lock to the next ones."""
+        """Remove the clients whose leases have expired from the queue of the lock ``address``. If that frees the lock,
+        grant it to whoever is next in line.
+        """
         # Return the queue, or None if it is empty.
         row = self.db.execute(_STORED, (address,)).fetchone()
         if row is None:
@@ -118,9 +122,9 @@ class ClaimsTransaction:
         blocked = False
         for token, weight, claim_id, inbox, size in waiting:
             if resizable:
-                # The waiter wants `weight` permits out of a total of `size`. The first version of holdfast did not
-                # store `size`. Without it, keep the current total, but raise it to `weight` if needed, or the
-                # waiter would never get its turn.
+                # The waiter asks for `weight` permits, and assumes that the semaphore has `size` in total. Requests
+                # from the first version of holdfast have no `size`, so the current total applies. That total must be at
+                # least `weight`, or the waiter would wait forever.
                 capacity = size or max(capacity, weight)
             if load + weight > capacity:
                 blocked = True
@@ -155,12 +159,13 @@ class ClaimsTransaction:
         return address.startswith(_RESIZABLE, len(self.prefix))
 
     def _add_size(self, address: str, stored: StoredTurnstile, token: int, capacity: int) -> StoredTurnstile:
-        """Record the total number of permits, ``capacity``, that a waiting client wants a semaphore to have.
+        """Save the semaphore size that a waiting client has specified, ``capacity``, in the table "size".
 
-        ``address`` is the semaphore's name, and ``stored`` is its database row. ``token`` identifies the
-        client's place in the queue.
+        Clients may specify different sizes for one semaphore, and the size of the first waiter applies. So if this
+        client is first in line, resize the semaphore now.
 
-        If the client is first in line, resize the semaphore now. Return the up-to-date row.
+        ``address`` is the semaphore's name, and ``token`` is the client's place in the queue. ``stored`` is the
+        semaphore's database row; the up-to-date row is returned.
         """
         self.db.execute("INSERT INTO size VALUES (?, ?, ?)", (address, token, capacity))
         if capacity == stored.capacity or self._first_waiting(address, stored) != token:
@@ -242,8 +247,8 @@ class ClaimsTransaction:
         """Notify the holders of the lock at ``address`` that another client is waiting for it. Return the lock's
         database row, ``stored``, updated to record that.
         """
-        # `stored.wanted` is the token of the last holder that was notified, and `stored.frontier` that of the newest
-        # holder. Comparing them ensures that no holder is notified twice.
+        # Tell each holder only once that another client is waiting. Holders with fencing tokens up to `stored.wanted`
+        # have been told already. `stored.frontier` is the token of the newest holder.
         if stored.wanted >= stored.frontier:
             return stored
         for claim_id, inbox in self.db.execute(

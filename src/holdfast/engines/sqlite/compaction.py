@@ -10,13 +10,16 @@ from pathlib import Path
 from ...clock import monotonic
 
 FREE_BYTES = 1 << 20
-"""How much of a file has to be unused before it is rewritten."""
+"""A SQLite file is shrunk with VACUUM only if it has at least this many unused bytes."""
 
 USED_BYTES = 1 << 26
-"""The most data that is rewritten. Nobody else can write during that time, which is well below a second."""
+"""A SQLite file is shrunk with VACUUM only if it has at most this many bytes of data.
+
+VACUUM blocks all other writers. Up to this size, it takes well under a second.
+"""
 
 BUSY_S = 2.0
-"""How long to wait for other users of the file."""
+"""How many seconds to wait for other connections to unlock the SQLite file, in order to shrink it."""
 
 
 def compact(path: Path) -> None:

@@ -27,22 +27,30 @@ T = TypeVar("T")
 
 MIN_PAUSE_S = 0.00003
 MAX_PAUSE_S = 0.002
-"""How long a transaction sleeps, at first and at most, before it tries again to lock the file."""
+"""The longest pause, in seconds, between two attempts to lock a busy SQLite file. The pauses start at `MIN_PAUSE_S`
+and grow up to this value.
+"""
 
 FILE_CHECK_S = 1.0
-"""How often it is checked that the path still leads to the file that is open."""
+"""The interval, in seconds, for checking whether the open SQLite file has been deleted or replaced on disk."""
 
 CHECKPOINT_EVERY = 200
-"""Transactions between two checkpoints, which copy the write-ahead log to the file. Each writes about five pages.
+"""A process runs a checkpoint after this many transactions, to copy SQLite's write-ahead log into the database file. A
+transaction adds about five pages to that log.
 
-SQLite's own checkpoints remain on, with a higher threshold, for processes that make fewer transactions.
+SQLite's automatic checkpoints stay on, with a higher threshold. They cover processes that run
+fewer transactions than this.
 """
 
 MAX_ATTEMPTS = 20
-"""How often a transaction is tried if signal handlers or finalizers use the file each time."""
+"""The maximum number of attempts for a transaction that keeps being interrupted.
+
+A signal handler or finalizer can interrupt a transaction and need the database itself, for example to release a lock.
+The interrupted transaction is then rolled back and retried.
+"""
 
 NO_FILE = (0, 0)
-"""Stands for the device and inode of a file if there is none."""
+"""The placeholder for the pair ``(device, inode)`` when the database file does not exist."""
 
 
 class FileBusy(Unavailable):
@@ -92,11 +100,11 @@ class SqliteFile:
     def run(self, work: Callable[[sqlite3.Connection], T], timeout_s: float, *, wait: bool = True) -> T:
         """Call ``work`` with the SQLite connection in a transaction, commit, and return the result.
 
-        If a signal handler or finalizer uses the file meanwhile, the transaction is rolled back and ``work`` is called
-        again.
+        If a signal handler or finalizer uses the file meanwhile, the transaction is rolled back
+        and ``work`` is called again.
 
-        Raise `FileBusy` if another transaction does not end in time, or at once with ``wait=False``. Raise
-        `OutcomeUnknown` if the commit failed.
+        Raise `FileBusy` if another transaction blocks the file for more than ``timeout_s`` seconds. If the keyword
+        argument ``wait`` is false, raise it without waiting. Raise `OutcomeUnknown` if the commit failed.
         """
         until = monotonic() + timeout_s
         pause_s = MIN_PAUSE_S
@@ -145,17 +153,19 @@ class SqliteFile:
             self._roll_back_unfinished()
 
     def _set_aside_interrupted(self) -> None:
-        """Roll back this thread's open SQLite transaction, if a signal handler has interrupted one.
+        """Roll back this thread's open SQLite transaction, if it has one.
 
-        This lets the handler run a transaction of its own, since the file allows only one write transaction at a time.
+        This is called from a signal handler that needs a transaction of its own. The handler may have interrupted
+        another transaction, and SQLite allows only one writer at a time.
         """
-        # The rolled-back transaction is not lost: once the signal handler has returned, it is
-        # retried on another connection.
+        # No work is lost by this rollback. Once the signal handler returns, the interrupted method `_transact` retries
+        # its transaction on a new connection.
         connection = self._connection
         if connection is not None and connection.in_transaction:
             try:
-                # When the signal handler returns, the code that it interrupted will continue on this connection. Make
-                # the connection read-only, so that this code cannot write after its transaction was rolled back.
+                # A signal handler has interrupted a transaction, and is about to roll it back. The interrupted function
+                # will later resume on this connection, unaware of the rollback. Make the connection read-only, so that
+                # its remaining writes fail.
                 connection.execute("PRAGMA query_only = ON")
                 connection.execute("ROLLBACK")
             except sqlite3.Error as error:
@@ -196,8 +206,8 @@ class SqliteFile:
                     raise self._translate(error, committing) from error
                 raise
         raise Unavailable(
-            f"signal handlers interrupted {MAX_ATTEMPTS} attempts of one transaction on {self.path}; each was "
-            "rolled back, and the transaction was given up"
+            f"gave up on a transaction on {self.path}, because signal handlers interrupted it {MAX_ATTEMPTS} "
+            "times; each attempt was rolled back, so it is safe to try again"
         )
 
     def _checkpoint(self) -> None:
@@ -336,7 +346,9 @@ class _Fork(threading.local):
 
 
 FORK_S = 1.0
-"""How long a fork waits for another thread's transaction."""
+"""The SQLite connection must be closed before `os.fork`, because a child process must not inherit it. This is how many
+seconds to wait for another thread's transaction to end first.
+"""
 
 _files: weakref.WeakValueDictionary[int, SqliteFile] = weakref.WeakValueDictionary()
 _fork = _Fork()

@@ -36,7 +36,7 @@ CAPABILITIES = Capabilities(
     groups=True,
     survives_restart=True,
     token_survives_failover=True,
-    token_source="a counter in the file, or the machine's time in µs",
+    token_source="fencing tokens come from a counter in the file, or from the machine's time in µs",
     min_ttl_s=0.01,
     max_value_bytes=64 << 20,
 )
@@ -110,7 +110,9 @@ class SqliteEngine:
         self.namespace = namespace
         self.prefix = f"{len(namespace)}:{namespace}:"
         self.creates = True
-        """Whether a missing file is created. Otherwise it is read as an empty one, as long as it is missing."""
+        """Whether to create the SQLite file if it does not exist. If False, a missing file is
+        treated as an empty database.
+        """
         self.clock: Callable[[], float] = clock.now
         self.tokens_us: Callable[[], float] = _wall_us
 

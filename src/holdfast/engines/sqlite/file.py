@@ -87,8 +87,11 @@ CREATE TABLE IF NOT EXISTS size (
 
 
 PAGE_BYTES = 2048
-"""The page size of new files. A transaction on a lock changes a few bytes in each of some five pages, and SQLite writes
-whole pages. A file that exists keeps its page size."""
+"""The page size, in bytes, of new SQLite files. An existing file keeps its page size.
+
+Small pages mean less to write. A lock operation changes only a few bytes in about five pages, but SQLite
+always writes whole pages.
+"""
 
 
 def live_folder(path: Path) -> Path:
@@ -113,7 +116,7 @@ def open_file(path: Path) -> sqlite3.Connection:
         if not os.access(path.parent, os.W_OK) or (path.exists() and not os.access(path, os.W_OK)):
             mode = path.parent.stat().st_mode
             shares = mode & stat.S_IWGRP and not mode & stat.S_ISGID
-            hint = "; new files in its folder are shared with the group after chmod g+s" if shares else ""
+            hint = "; to share new files with the folder's group, run chmod g+s on the folder" if shares else ""
             raise Misuse(f"{path} cannot be written by this user: name another file (sqlite:///path){hint}")
         # Create the file before SQLite does, in order to choose its permissions. SQLite copies them to
         # its write-ahead log files.

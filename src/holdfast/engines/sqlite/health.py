@@ -24,7 +24,7 @@ def read_facts(engine: SqliteEngine, timeout_s: float, measure_s: float) -> Engi
     """Read the state of a SQLite file and its disk, without changing anything."""
     path = engine.path
     says: dict[str, str] = {"sqlite_version": sqlite3.sqlite_version, "file": "missing"}
-    unread = {"round trip": "every call of this engine writes to the file, and holdfast doctor does not"}
+    unread = {"round trip": "timing a lock operation would write to the SQLite file, and holdfast doctor never writes"}
     _add_disk(path, says)
     if path.exists():
         if not path.is_file():
@@ -38,7 +38,9 @@ def _add_disk(path: Path, says: dict[str, str]) -> None:
     while not folder.exists():
         folder = folder.parent
     if not folder.is_dir():
-        raise Misuse(f"{path} cannot be made: {folder} is not a folder; name another file (sqlite:///path)")
+        raise Misuse(
+            f"{path} cannot be created: {folder} is not a folder; use another path in the URL (sqlite:///path)"
+        )
     try:
         refuse_network(path)
     except Unsupported as refused:
@@ -78,4 +80,6 @@ def _add_contents(path: Path, says: dict[str, str], unread: dict[str, str]) -> N
     elif tables or layout:
         raise Misuse(f"{path} is a SQLite file of another program: give the path of a file that only holdfast uses")
     else:
-        unread["layout"] = "it is only in the write-ahead log, which holdfast doctor does not read"
+        unread["layout"] = (
+            "the file's format version is only in the write-ahead log, which holdfast doctor does not read"
+        )

@@ -64,7 +64,9 @@ class SqliteKeyValues:
         """
         with self._lock:
             if self._closed:
-                raise Unavailable(f"{self._path} was closed by this client")
+                raise Unavailable(
+                    f"the SQLite file {self._path} was closed by this client; create a new client to use it again"
+                )
             with self._errors_as(Unavailable):
                 connection = self._open()
                 connection.execute("BEGIN IMMEDIATE" if writes else "BEGIN")
@@ -170,7 +172,7 @@ def _open_file(path: Path) -> sqlite3.Connection:
         connection.execute("BEGIN IMMEDIATE")
         if not _pragma(connection, "application_id"):
             if connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
-                raise Misuse(f"{path} is another program's database: name another file")
+                raise Misuse(f"{path} is another program's database: put the path of another file in the sqlite:// URL")
             for statement in SCHEMA.strip().split(";\n"):
                 connection.execute(statement)
             connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")

@@ -3,9 +3,12 @@
 The notifications arrive on a socket. An asyncio client reads the socket on its event loop. A blocking client has a
 background thread for that.
 
-Where possible, an application thread that waits for a lock reads the socket itself. That is faster than being woken by
-the background thread. Meanwhile, the background thread periodically checks whether the processes ahead in the lock's
-queue are alive. It also checks whether it must take over the reading again.
+There is a shortcut for blocking clients. Where possible, an application thread that waits for a lock reads the socket
+itself. That is faster than being woken by the background thread. The background thread goes back to reading once the
+application thread has stopped.
+
+While the client waits for a lock, the background thread also checks regularly whether the processes
+ahead in the queue are alive.
 """
 
 from __future__ import annotations
@@ -33,9 +36,10 @@ from .watcher import TICK_S, ProcessWatcher
 log = get_logger("holdfast.sqlite")
 
 IDLE_TICKS = 50
-"""For how many ticks the listener's thread goes on after the last waiter left.
+"""While a client waits for a lock, a background thread runs a periodic check, called a tick. After the wait, the thread
+runs this many more ticks before it goes to sleep.
 
-The next waiter need not wake it then.
+If another wait starts soon, that saves waking the thread.
 """
 
 DATAGRAM_BYTES = 1 << 16
@@ -293,8 +297,9 @@ class SignalListener:
         """
         self._tick()
         self._paused = True
-        # Set `_paused` before reading `watcher.needed`, to avoid a lost wake-up. A caller that starts to wait for a
-        # lock just after the test below then finds `_paused` set, and calls `resume` to restart this timer.
+        # This method reschedules itself only while a caller is waiting for a lock, which `watcher.needed` reports. Set
+        # `_paused` before reading that flag. A caller that starts to wait just afterwards then sees `_paused`, and
+        # restarts the periodic checks.
         if self.watcher.needed and not self._is_closed():
             self._paused = False
             asyncio.get_running_loop().call_later(TICK_S, self._tick_repeatedly)

@@ -42,9 +42,16 @@ else:
 
 SUFFIX = ".alive"
 MAX_STALE_CHECKS = 64
-"""How many lock files `dead_processes` tries at most."""
+"""The maximum number of lock files to check in one search for dead processes. If there are more,
+a random sample is checked.
+
+Each process keeps its own file locked while it lives, so an unlocked file reveals a dead process.
+"""
 MAX_OPEN = 64
-"""How many lock files of other processes stay open."""
+"""The maximum number of file descriptors to cache for checking whether other processes are alive.
+
+Each check tests the flock on the other process's file. Keeping that file open saves reopening it for the next check.
+"""
 
 
 class LivenessLock:
@@ -57,7 +64,8 @@ class LivenessLock:
         _locks.add(self)
 
     def __del__(self) -> None:
-        # The client was not closed, for example because its event loop has ended.
+        # The client was never closed, so it may still hold distributed locks. Leave this file behind, unlocked. Other
+        # processes take that as a sign that the client has died, and release its locks.
         self.close(remove=False)
 
     def _open_and_lock(self, mode: int) -> int:

@@ -36,7 +36,9 @@ Clock = Callable[[], float]
 log = get_logger("holdfast.sqlite")
 
 CLOSE_S = 1.0
-"""How long a client that closes waits for other transactions."""
+"""How many seconds `close` waits if another transaction is blocking the SQLite file. After that, it leaves the clean-up
+to the next process that opens the file.
+"""
 
 
 def in_transaction(op: str, body: Callable[[TurnstileTransaction], T]) -> Request[T]:
@@ -66,8 +68,8 @@ class SqliteProcess:
         self._tokens_us = tokens_us
         self._folder = live_folder(path)
         self._database = SqliteFile(path, creates)
-        # Acquire this mutex only in functions that are run through `in_own_thread`. Signal handlers run in the main
-        # thread, so they cannot interrupt such a function while it holds the mutex.
+        # Never take this mutex in the main thread, where a signal handler could deadlock on it. Pass any function that
+        # takes the mutex to `in_own_thread`, which runs it in a helper thread.
         self._opening = threading.Lock()
         self._liveness_lock: LivenessLock | None = None
         self._socket: SignalSocket | None = None
@@ -149,7 +151,8 @@ class SqliteProcess:
     def _after_commit(self, tx: TurnstileTransaction, signal_socket: SignalSocket) -> None:
         """Send the notifications that the committed transaction ``tx`` has queued for other clients.
 
-        Also update which processes are monitored for crashes because they are ahead of this client in a lock's queue.
+        A waiting client also watches the processes ahead of it in a lock's queue, in case they crash. Update that
+        watch list from ``tx`` too.
         """
         watcher = self.listener.watcher
         for address, waiter, inboxes in tx.watches:
@@ -183,11 +186,16 @@ class SqliteProcess:
         try:
             return signal_socket.send(inbox, sent)
         except OSError as error:
-            log.debug("a notification to the client %s was not sent: %s", inbox, error)
+            log.debug(
+                "a notification about a lock was not sent to the client with id %s, which may learn of the "
+                "change late: %s",
+                inbox,
+                error,
+            )
             return True
 
     def _unwatch_for(self, inbox: str, addresses: Iterable[str]) -> None:
-        """Stop notifying a client that has ended about changes to the lock queues ``addresses``.
+        """Cancel a dead client's subscriptions to changes in the queues of the locks ``addresses``.
 
         ``inbox`` is the id of that client.
         """
@@ -200,7 +208,8 @@ class SqliteProcess:
         with contextlib.suppress(Unavailable):
             self._database.run(work, 0.0, wait=False)
 
-    # The next two methods start and stop notifications about changes in a group's membership.
+    # The next two methods start and stop notifications about clients that join or leave the queue `turnstile`. They are
+    # used to follow the members of a group.
 
     def watch(self, turnstile: Turnstile) -> Request[None]:
         self._watched.add(turnstile.address)
@@ -252,10 +261,13 @@ class SqliteProcess:
             return signal_socket
 
     def _move_to_new_file(self, signal_socket: SignalSocket) -> None:
-        """Recreate this client's notification socket and lock file if they were deleted along with the SQLite database.
+        """Recreate this client's helper files if they are missing because someone deleted the SQLite database
+        and a new one was created.
 
-        Other processes need the lock file to see that this client is alive. Nothing is done unless the database file
-        has been replaced since the last call.
+        There are two such files. One is the socket on which the client receives notifications. The other is a file that
+        it keeps locked with flock, to show other processes that it is alive.
+
+        Nothing is done if the database file is the same as at the last call.
         """
         with self._opening:
             if self._file == self._database.file:

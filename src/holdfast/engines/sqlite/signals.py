@@ -34,13 +34,14 @@ PER_DATAGRAM = 64
 # This character separates the fields in a datagram. No field can contain it, because it is not valid in UTF-8.
 SEPARATOR = "\udcff"
 FULL = 8
-"""After so many datagrams in a row, the receiver's queue may have been full, and notifications lost (Linux queues 10 or
-11)."""
+"""If a receiver finds this many datagrams waiting, it assumes that its socket's queue overflowed and that notifications
+were lost. Linux queues only 10 or 11 datagrams.
+"""
 
 PEERS = 64
-"""To how many other processes a connected socket stays open.
+"""The maximum number of connected sockets to keep open for sending notifications, one per receiving process.
 
-Otherwise the kernel would look up a path for each notification.
+Reusing a connected socket saves the kernel a path lookup for each notification.
 """
 
 WAKE = b"."

@@ -13,7 +13,7 @@ from ...model import Claim, ClaimStatus, ClaimView, Listed, Page, Signal, Snapsh
 from .claims import ClaimsTransaction, Row, StoredTurnstile
 
 PAGE = 1000
-"""How many queues one page of a listing examines."""
+"""Locks are listed page by page. This is the maximum number of locks to read from the database for one page."""
 _COUNT = "SELECT coalesce(sum(token <= ?1), 0), coalesce(sum(token > ?1), 0) FROM claim WHERE turnstile = ?2"
 
 
@@ -158,7 +158,7 @@ class TurnstileTransaction(ClaimsTransaction):
     def remove_claims_of(self, inboxes: Iterable[str]) -> None:
         """Remove dead processes from all lock queues, and so release the locks that they held.
 
-        ``inboxes`` contains the client id of each dead process.
+        Each process is identified by its inbox, the name of the socket on which it received notifications.
         """
         self.db.execute("DELETE FROM tombstone WHERE until <= ?", (self.now,))
         for inbox in inboxes:
@@ -186,14 +186,15 @@ class TurnstileTransaction(ClaimsTransaction):
             (self.now + claim.ttl_s, claim.inbox, address, token),
         )
         if claim.inbox == self.inbox:
-            # `inbox` is the id of the entry's previous owner, which may be a process that has died. This client has
-            # just taken the entry over. Count the previous owner as alive, so that the clean-up of dead processes
-            # does not delete the entry.
+            # This client has just renewed the queue entry, and may have taken it over from another process, whose id is
+            # `inbox`. That process may be dead. Treat it as alive for the rest of this transaction, so that no clean-up
+            # of dead processes runs for it.
             self.alive[inbox] = True
         if token > stored.frontier:
             stored = self._remove_dead(address, stored, self._other_processes(address, token)) or stored
             if self._is_resizable(address):
-                # A process with the oldest version of holdfast may have left clients waiting although the semaphore has
-                # free permits. `_remove` grants free permits to waiting clients, so call it with nothing to remove.
+                # Grant any free permits to the waiters, because clients that run the first version of
+                # holdfast may have failed to do so. `_remove` does that as its last step, so call it with an
+                # empty list of entries to remove.
                 stored = self._remove(address, stored, ()) or stored
         return self._status(address, stored, token, claim.id)

@@ -13,11 +13,15 @@ from ... import model
 from ...model import Signal
 
 TICK_S = 0.02
-"""The seconds between two checks whether other processes are alive."""
+"""While a client waits for a lock, it checks regularly whether the processes ahead of it are alive. This is the
+interval between checks, in seconds.
+"""
 
 CHECKS_PER_TICK = 16
-"""How many processes are checked at a time. This limits the work to a fraction of a percent of a core; if there are
-more processes, they take turns."""
+"""The maximum number of processes to check for liveness in one periodic check. If there are more, they take turns.
+
+The limit keeps the cost to a fraction of a percent of one CPU core.
+"""
 
 
 class ProcessWatcher:
@@ -31,8 +35,8 @@ class ProcessWatcher:
         # `expect` and `forget` may run in any thread, so they pass their changes to `tick` through this thread-safe
         # deque. Only `tick` uses the attributes below it, so they need no mutex.
         self._changes: deque[tuple[str, Signal, Iterable[str] | None]] = deque()
-        # For each lock address, the notifications that would wake this client's waiting requests, oldest first. The
-        # inner dict serves as an ordered set.
+        # Maps each lock's address to this client's requests that are waiting for it, oldest first. A request is
+        # represented by the `Signal` to send in order to wake it. The inner dict serves as an ordered set.
         self._waiting: dict[str, dict[Signal, None]] = {}
         # Maps the id of another process to the addresses of the lock queues in which it is ahead of this client.
         self._ahead: dict[str, dict[str, None]] = {}
@@ -40,16 +44,16 @@ class ProcessWatcher:
 
     @property
     def needed(self) -> bool:
-        """Whether this watcher has work to do: the client is waiting for a lock, so it must check regularly whether the
-        processes ahead of it are still alive.
+        """True while the client is waiting for a lock. Only then does it need to check whether the
+        processes ahead of it are alive.
         """
         return bool(self._expected)
 
     def expect(self, address: str, waiter: Signal, inboxes: Iterable[str]) -> None:
         """Start to monitor the processes that are ahead of this client in the queue of the lock ``address``.
 
-        ``inboxes`` contains their client ids. ``waiter`` is the notification that wakes this client's lock
-        request if one of them dies.
+        ``inboxes`` identifies those processes by the names of their notification sockets. ``waiter`` stands for this
+        client's waiting lock request: it is the message to deliver to that request if one of them dies.
         """
         self._expected[waiter] = address
         self._changes.append((address, waiter, inboxes))
@@ -64,11 +68,10 @@ class ProcessWatcher:
             self._changes.append((address, waiter, None))
 
     def tick(self) -> list[Signal]:
-        """Check whether some of the monitored processes are still alive. Successive calls go
-        through all of them in turn.
+        """Check the next few monitored processes for liveness. Repeated calls cycle through all of them.
 
-        A dead process may be blocking this client in a lock's queue. Return the notifications that wake
-        the blocked lock requests.
+        If one has died, this client's lock requests that wait behind it must be woken. Return the list of wake-up
+        notifications for the caller to deliver.
         """
         while self._changes:
             self._apply(*self._changes.popleft())
@@ -95,10 +98,9 @@ class ProcessWatcher:
             self._ahead[inbox][address] = None
 
     def _next(self) -> list[str]:
-        """Return the ids of the processes whose turn it is to be checked for liveness.
+        """Return the ids of the next few processes to check for liveness, in round-robin order.
 
-        A process is monitored only while it is ahead of this client in a lock's queue. Any other process is
-        removed from the rotation.
+        Also stop monitoring any process that is no longer ahead of this client in a lock's queue.
         """
         batch: list[str] = []
         for _ in range(min(CHECKS_PER_TICK, len(self._turns))):
@@ -116,8 +118,8 @@ class ProcessWatcher:
     def _signals_for(self, address: str) -> Iterable[Signal]:
         """Yield the notifications to deliver after a process in the queue of the lock ``address`` has died.
 
-        Every subscriber to changes of the queue is notified. Of this client's waiting lock requests, only the oldest is
-        woken. It removes the dead process from the queue, which unblocks the others too.
+        Every subscriber to changes of the queue gets one. Among this client's waiters, only the oldest gets one. That
+        is enough, because the woken thread or task removes the dead process from the queue for everyone.
         """
         nudged = False
         for waiter in self._waiting.get(address, {}):

@@ -36,14 +36,16 @@ from .requests import (
 from .state import Operation, SessionState
 
 TRIES = 16
-"""How often an operation is tried again because another client wrote first."""
+"""The maximum number of attempts for a read or write that keeps conflicting with other clients' writes."""
 
 DELETED_AT_ONCE = 1000
 VALUE = "v"
 ENTRY = "e!"
 
 CHANGE_BYTES = 150
-"""What one change takes in a request besides its value and the names."""
+"""The estimated overhead, in bytes, of one key-value update in a ZooKeeper request. The sizes of the update's path, key
+and value are counted separately.
+"""
 
 
 class CellHeader(NamedTuple):
@@ -54,7 +56,7 @@ class CellHeader(NamedTuple):
     fence: Fence
     version: int
     op_id: str
-    # One write can set or delete several keys. This has a digit for each key of the last write: 1 if the change took
+    # One write can set or delete several keys. `applied` has one digit per key of the last write: 1 if the change took
     # effect, and 0 if not. For example, deleting a key that does not exist gives 0.
     applied: str
     # This is ZooKeeper's own version number for the znode that stores this header.
@@ -67,7 +69,10 @@ class CellHeader(NamedTuple):
 
     @property
     def reply(self) -> CellReply:
-        """The reply that the most recent write received. If the client retries that write, it gets this reply again."""
+        """The result of the last write to a stored value, rebuilt from the fields of this header.
+
+        If the writer retries that write, it gets this result, and nothing is written twice.
+        """
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)
 
@@ -118,11 +123,13 @@ class CellOperations:
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Operation[CellReply]:
-        """Write ``value`` and the key-value updates ``changes`` to ``cell``, a stored record that only
-        a lock's holder may write.
+        """Update the record named ``cell``, which only a lock's holder may write.
 
-        ``fence`` is the caller's write permission, based on its fencing token. The write is refused if another client
-        has since obtained a newer permission. It is also refused if the stored version is no longer ``version``.
+        A record has one main value and any number of key-value entries. ``value`` is the new main value, or None to
+        keep the old one. ``changes`` are the updates to the entries.
+
+        ``fence`` identifies the caller by its lock and fencing token. The write is refused if a newer lock holder has
+        become the record's writer. It is also refused if the stored version is no longer ``version``.
 
         ``op_id`` is a unique id that makes it safe to retry the write.
         """
@@ -164,12 +171,13 @@ class CellOperations:
     def _change_entries(
         self, changes: Sequence[Change], paths: dict[str, str], existing: dict[str, bool]
     ) -> tuple[list[Any], str]:
-        """Return the ZooKeeper operations that apply ``changes`` to the key-value entries of a cell (data that only
-        a lock's holder may write).
+        """Build the ZooKeeper operations for ``changes``, each of which sets or deletes one key of a stored dictionary.
+
+        ``paths`` maps each key to the path of its znode. ``existing`` says whether each key
+        exists, and is updated in place.
+
+        Return the operations, and a string with one digit per change: 1 if the change has an effect, else 0.
         """
-        # The second return value is a string with one digit per change: 1 if the change has an effect, else 0.
-        # `paths` maps each entry's key to its ZooKeeper path. `existing` says for each key whether the entry
-        # exists, and is updated in place.
         steps: list[Any] = []
         applied = ""
         for key, data, create in changes:
@@ -187,12 +195,12 @@ class CellOperations:
         return steps, applied
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool) -> Operation[CellSnapshot]:
-        """Return a consistent snapshot of ``cell``, a stored record that has one main value and any
+        """Return a consistent snapshot of the record named ``cell``, which has one main value and any
         number of key-value entries.
 
-        The main value is included only if ``with_value`` is true.
+        ``keys`` names the entries to read, or is None for all of them. The main value is included only
+        if ``with_value`` is true.
         """
-        # `keys` selects which of the cell's key-value entries to read. None selects all of them.
         state, base = self.state, self.state.cell_path(cell)
         for _ in range(TRIES):
             wanted = keys

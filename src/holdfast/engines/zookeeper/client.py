@@ -33,7 +33,9 @@ CLOSED_STATES = _client.CLOSED_STATES
 log = get_logger("holdfast.zookeeper")
 
 CONNECT_S = 2.0
-"""How long one host has to accept a connection. Then the next host is tried, while the session still lives."""
+"""The timeout, in seconds, for connecting to one ZooKeeper server. It is short, so that the client can try the next
+server before its session expires.
+"""
 
 _HAS_POLL = hasattr(select, "poll")
 
@@ -85,7 +87,7 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
         try:
             callback.func(*callback.args)
         except Exception:
-            log.exception("a callback for an event of ZooKeeper failed")
+            log.exception("a callback raised an exception while handling a ZooKeeper watch event; the event is skipped")
 
     def create_connection(self, address: Any, hostname: str = "", use_ssl: bool = False, **options: Any) -> Any:
         try:

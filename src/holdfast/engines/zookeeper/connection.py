@@ -21,8 +21,8 @@ _serialization: Any = import_module("kazoo.protocol.serialization")
 
 
 HUNG_UP = (
-    "the server closes new connections: it is starting, has no quorum, or has as many from this machine as its "
-    "maxClientCnxns allows"
+    "the server closes new connections: it is starting, has no quorum, or has reached its limit of "
+    "connections from this machine (maxClientCnxns)"
 )
 
 
@@ -86,9 +86,9 @@ class _SocketWrite:
     __slots__ = ("data", "entries", "sending", "sent", "xid")
 
     def __init__(self, entries: Sequence[Any], data: bytes, send: Callable[[bytes], int], xid: int) -> None:
-        # A signal handler may interrupt this socket write and complete it. No step may then run a second time when the
-        # interrupted code resumes, so each step is an iterator that can be consumed only once. `entries` are the
-        # records that kazoo needs to match replies to these requests.
+        # A signal handler may interrupt this socket write and finish it. The interrupted code then resumes, and must
+        # not repeat the work. So `entries` and `sending` are iterators: whoever consumes them first leaves them empty.
+        # `entries` yields the records that kazoo needs to match replies to requests.
         self.entries = iter(entries)
         self.data = data
         self.sending = map(send, (data,))
@@ -123,28 +123,30 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         self._open = False  # whether threads may write to the socket
         self._unsent = b""  # These bytes remain from the last write, because the socket has not accepted them yet.
         self._write_begun: _SocketWrite | None = None
-        # Whether a signal handler sent requests while the thread that it interrupted was preparing a write.
+        # A signal handler may send requests too, for example to release a lock. It then sets this flag, so that the
+        # code it interrupted knows to prepare its own write again.
         self._was_interrupted = False
 
     def post(self, requests: Sequence[tuple[Any, ReplySlot]]) -> None:
-        """Send requests to ZooKeeper in this order."""
+        """Send ``requests`` to ZooKeeper in the given order, without waiting for the replies. Each request is paired
+        with the object that will receive its reply.
+        """
         lock: Any = self._writing
         if lock._is_owned():  # a signal handler or finalizer has interrupted this thread
             self._finish_write()
             self._was_interrupted = True
             while lock._is_owned():
-                # This call comes from a signal handler that interrupted a write in this thread, so the write lock
-                # is still held. Release it, or the connection's I/O thread could not receive the reply that the
-                # handler is about to wait for.
+                # This is a signal handler, and the code that it interrupted still holds the write lock. The
+                # handler is about to wait for a reply. kazoo's I/O thread needs the lock to receive that reply, so
+                # release it to avoid a deadlock.
                 lock.release()
         while not self._post(requests):
             pass
 
     def _post(self, requests: Sequence[tuple[Any, ReplySlot]]) -> bool:
         """Write these requests, or queue them if the socket is busy."""
-        # A signal handler can interrupt this call and send requests too, for example to release a lock. The
-        # write prepared here is then out of date. In that case nothing is sent, the result is False, and
-        # the caller must try again.
+        # Return False if nothing was sent and the caller must try again. That happens if a signal handler interrupts
+        # this call and sends requests of its own. The handler then uses up the request ids that this call had picked.
         lock: Any = self._writing
         try:
             lock.acquire()
@@ -173,9 +175,9 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         write = self._new_write(requests)
         if self._was_interrupted:
             return False
-        # A signal handler may send requests at any time, and must not reuse the request ids in `write`. If it runs
-        # before the check above, `write` is discarded. If it runs after the assignment below, it sends `write` first.
-        # Python runs no handler between the check and the assignment.
+        # `write` is a batch of encoded requests whose ids are already assigned. A signal handler that sends requests
+        # must not reuse those ids. Storing the batch here makes such a handler send it first. There is no race, because
+        # Python runs no handler between the check above and this assignment.
         self._write_begun = write
         self._finish_write()
         return True
@@ -201,7 +203,7 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
             write.sent.extend(write.sending)
         unsent = write.data[sum(write.sent) :]
         if self._write_begun is write:
-            # If this is false, a signal handler has run in the meantime and has already finished the write.
+            # No signal handler has finished this write in the meantime, so record its result here.
             self._write_begun, self._unsent, self._xid = None, unsent, write.xid
 
     def stop_writing(self) -> None:
@@ -221,8 +223,8 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         base: Any = super()
         timeouts = base._connect(host, hostip, port)
         with self._writing:
-            # Other threads may write directly only to an unencrypted socket, because two threads
-            # must not use one TLS socket.
+            # `_open` lets other threads write to the socket themselves, instead of queueing their requests for the I/O
+            # thread. Allow that only without TLS, because two threads must not use one TLS socket.
             self._open = type(self._socket) is BufferedSocket
         return timeouts
 

@@ -5,8 +5,8 @@ Each lock request is an ephemeral znode. A waiting request watches the znodes of
 A znode has no TTL of its own. ZooKeeper deletes it when the client's session ends, and only the clock of ZooKeeper's
 leader decides when that is. A client therefore opens a separate session for each lease TTL that it uses.
 
-A lease is counted from the last time that the leader confirmed the session. It is shorter than the session timeout,
-because the leader may learn of the client's heartbeats with a delay.
+A lease is renewed whenever the leader confirms that the session is alive. The session timeout is set longer than the
+lease's TTL, as a safety margin. The margin is needed because the client's heartbeats may reach the leader late.
 """
 
 from __future__ import annotations
@@ -26,11 +26,14 @@ from .state import Operation, SessionState
 from .target import MIN_TTL_S, target_at, target_of
 
 RENEW_BATCH = 100
-"""How many queues are read together."""
+"""The maximum number of locks to renew in one batch of requests to ZooKeeper."""
 
 MAX_VALUE_BYTES = 500_000
 MAX_PUT_BYTES = 1_040_000
-"""A put is one request, and ZooKeeper accepts less than 1 MiB by default (jute.maxbuffer)."""
+"""The maximum total size, in bytes, of one write to a stored value.
+
+A write is sent as a single request, and by default ZooKeeper accepts only requests below 1 MiB (jute.maxbuffer).
+"""
 
 
 class ZooKeeperEngine:
@@ -53,7 +56,7 @@ class ZooKeeperEngine:
             groups=True,
             survives_restart=True,
             token_survives_failover=True,
-            token_source="the claim's czxid: the ensemble's count of changes",
+            token_source="fencing tokens are the id of the transaction that created the lock request's znode (czxid)",
             min_ttl_s=MIN_TTL_S,
             max_value_bytes=MAX_VALUE_BYTES,
             ttl_s=self.target.ttl_s,

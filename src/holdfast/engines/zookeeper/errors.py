@@ -53,4 +53,4 @@ def refused(error: Exception, target: ZooKeeperTarget, wrote: bool) -> HoldfastE
         )
     if isinstance(error, exceptions.NotReadOnlyCallError):
         return Unavailable(f"{where} has lost its quorum and accepts no writes")
-    return Unavailable(f"{where} refused a request: {kind} {error}")
+    return Unavailable(f"{where} refused a request with the unexpected error {kind} ({error}); see the server's log")

@@ -117,7 +117,9 @@ def _ask_server(host: str, tls: bool, timeout_s: float) -> NodeFacts:
     facts: dict[str, str] = {}
     unread: dict[str, str] = {}
     if tls:
-        unread["words"] = "four-letter words need a connection without TLS, and this ensemble requires TLS"
+        unread["words"] = (
+            "ZooKeeper's status commands (four-letter words) do not work over TLS, and this ensemble requires TLS"
+        )
         return NodeFacts(host, facts, unread)
     srvr = _ask_word(host, "srvr", timeout_s)
     if srvr is None:
@@ -139,7 +141,9 @@ def _ask_server(host: str, tls: bool, timeout_s: float) -> NodeFacts:
         facts |= {name: found[name] for name in MNTR if name in found}
     _ask_admin_server(host, facts, unread, timeout_s)
     if conf is None and "maxSessionTimeout" not in facts:
-        unread["conf"] = "not in its 4lw.commands.whitelist, and no admin server on port 8080"
+        unread["conf"] = (
+            "the command conf is not in the server's 4lw.commands.whitelist, and there is no admin server on port 8080"
+        )
     return NodeFacts(host, facts, unread)
 
 
@@ -184,7 +188,9 @@ def _ask_admin_server(host: str, facts: dict[str, str], unread: dict[str, str], 
             )
         properties = _ask_admin(host, "system_properties", timeout_s)
     except (OSError, http.client.HTTPException, ValueError, AttributeError) as error:
-        unread["forceSync"] = f"only the admin server tells it, which did not answer: {one_line(error)[:200]}"
+        unread["forceSync"] = (
+            f"only the admin server reports this setting, and it did not answer: {one_line(error)[:200]}"
+        )
         return
     names = {"tick_time": "tickTime", "min_session_timeout": "minSessionTimeout"}
     names |= {"max_session_timeout": "maxSessionTimeout", "init_limit": "initLimit", "sync_limit": "syncLimit"}

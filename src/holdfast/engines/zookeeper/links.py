@@ -114,7 +114,8 @@ class ZooKeeperLinkBase:
         """Return the connection whose ZooKeeper session timeout matches the lease length
         ``ttl_s``, creating it if necessary.
         """
-        # The length is rounded up to whole seconds, so that fewer ZooKeeper sessions are needed.
+        # Each distinct TTL needs its own ZooKeeper session. Round `ttl_s` up to whole seconds, so
+        # that similar TTLs share one.
         if self._ttl_s - 1 < ttl_s <= self._ttl_s:
             return self
         length_s = math.ceil(ttl_s)

@@ -3,12 +3,17 @@
 The names alone decide who holds the lock. There are three kinds:
 
     1c!CAPACITY!WEIGHT!A!ID!SEQUENCE   an ephemeral request for WEIGHT of the lock's CAPACITY permits
-    1x!EXISTED!ID                      a tombstone, which records that the request ID was released
-    1w!SEQUENCE                        a hint to the holders up to SEQUENCE that another client wants the lock
+    1x!EXISTED!ID                      a tombstone, which marks a request as released
+    1w!SEQUENCE                        a hint to the current holders that another client wants the lock
 
-The leading 1 is the format version. A is 'a' if clients can subscribe to changes of the queue, else '-'. EXISTED is 1
-if the request was in the queue when it was released, else 0. A client leaves the hint when it finds the lock taken and
-does not wait. Ids are percent-encoded, so that they contain no '!' or '/'.
+The leading 1 is the format version. ID identifies a request. It is percent-encoded, so that it contains no '!' or '/'.
+SEQUENCE is the number that ZooKeeper appends to a sequential znode, and gives the order of arrival.
+
+A is 'a' if clients can subscribe to changes of the queue, else '-'. EXISTED is 1 if the request was in the queue
+when it was released, else 0.
+
+A client leaves a hint when it finds the lock taken and does not wait. The hint applies to all holders whose sequence
+number is at most the one in its name.
 """
 
 from __future__ import annotations
@@ -162,14 +167,16 @@ class ClaimQueue:
         return self.names[name] < self.admitted
 
     def is_wanted(self, name: str) -> bool:
-        """Return whether another client wants the lock. ``name`` is the queue entry of the holder who asks."""
+        """Return whether another client wants the lock that a holder currently has. ``name`` is the name of that
+        holder's znode in the lock's queue.
+        """
         return self.admitted < len(self) or self.is_marked(self.claim(self.names[name]))
 
     def is_marked(self, claim: QueuedClaim) -> bool:
-        """Return whether another client tried to get the lock without waiting, and was blocked by
-        the queue entry ``claim``.
+        """Return whether the lock holder ``claim`` has blocked someone's attempt to get the lock without waiting.
 
-        Such a client does not stay in the queue. It leaves a marker znode instead, which this method looks for.
+        A client whose attempt fails in that way does not stay in the lock's queue. It leaves a marker znode instead,
+        which this method looks for.
         """
         return self._marked is not None and _distance(claim.sequence, self._marked) >= 0
 
@@ -181,8 +188,8 @@ class ClaimQueue:
         steps = rule.blockers(weights, int(self._fields[position][2]), int(self._fields[position][1]))
         if not steps and self.admitted < position:
             # There are enough free permits for this entry, but it must not overtake an earlier entry that is still
-            # waiting. This happens if clients disagree on the semaphore's size: the earlier client assumes fewer
-            # permits, and sees too few free.
+            # waiting. This happens if clients disagree on the semaphore's size. For example, 2 permits are in use, this
+            # client assumes a total of 3, and the earlier client assumes only 2.
             first = "!".join(self._fields[self.admitted])
             return [first, *self.blockers(first)]
         return ["!".join(self._fields[position - 1 - step]) for step in steps]

@@ -76,8 +76,8 @@ class RequestBatch:
         self._done = done
 
     def put(self, index: int, reply: Any) -> None:
-        """Store the reply to request number ``index`` of this batch. Once all replies have
-        arrived, pass them to ``done``.
+        """Store the reply to request number ``index`` of this batch. Once all replies have arrived, pass them to the
+        callback that was given to the constructor.
         """
         self.replies[index] = reply
         if next(self._arrived) == len(self.replies):
@@ -94,7 +94,8 @@ def send(client: Any, requests: Sequence[Any], done: Callable[[list[Any]], None]
     slots = [(request, ReplySlot(batch.put, index)) for index, request in enumerate(requests)]
     if client.client_state in CLOSED_STATES:
         for request, slot in slots:
-            client._call(request, slot)  # kazoo answers each request with the reason why the session has ended
+            # The session has ended, so kazoo fails the request with an exception that says why.
+            client._call(request, slot)
         return
     try:
         client._connection.post(slots)

@@ -24,7 +24,9 @@ from .target import ZooKeeperTarget, ttl_within
 log = get_logger("holdfast.zookeeper")
 
 CLOSE_S = 2.0
-"""How long closing waits for the server to confirm the end of the session. Without that, the session times out."""
+"""The timeout, in seconds, for closing a ZooKeeper session. If the server does not answer in time, the
+session is left to expire.
+"""
 
 
 class ZooKeeperSession:
@@ -50,7 +52,9 @@ class ZooKeeperSession:
         self._error: HoldfastError | None = None
         self._preparing = False
         self._callbacks: list[Callable[[], None]] = []
-        self._sent_at = 0.0  # This is when the first request since the server's last reply was sent.
+        # The time at which the client began to wait for the server, by sending a request. Further requests do not
+        # change it until a reply has arrived.
+        self._sent_at = 0.0
         self._received_at = 0.0
 
     # The following methods open the ZooKeeper session.
@@ -124,14 +128,17 @@ class ZooKeeperSession:
                 self._finish(refused(exceptions.AuthFailedError(), self.target, False))
 
     def _lose_claims(self) -> None:
-        """Stop tracking this client's held and requested locks after its ZooKeeper session was lost, and send it a
-        `GONE` notification for each.
+        """Forget all locks that this client held or waited for, because its ZooKeeper session was lost.
+
+        Each holder and waiter gets a `GONE` notification, which says that it is no longer in the lock's queue.
         """
         for own in self.state.end_session():
             self.state.notify(model.GONE, own.id)
 
     def _prepare(self) -> None:
-        """Check that the server accepts the session timeout, and that holdfast's nodes exist."""
+        """Run the checks for a new ZooKeeper session. ZooKeeper must have granted a long enough session timeout, and
+        holdfast's parent znodes must exist.
+        """
         self._preparing = True
         granted_s: float = self.client._connection.granted_s
         needed_s = self.target.session_timeout_s

@@ -25,7 +25,7 @@ Operation = Generator[Sequence[Any], list[Any], T]
 """A generator that yields requests to be sent together, receives their replies, and returns a ``T``."""
 
 MAX_NODES = 4096
-"""The number of nodes that are kept in memory."""
+"""The maximum number of entries in each of the client's caches of znodes. A full cache is cleared."""
 
 
 class OwnClaim:
@@ -41,18 +41,18 @@ class OwnClaim:
         self.parent = parent
         self.path = path
         self.token = token
-        # True once `enter` has reported this entry to its caller. Until then, an attempt to get the lock without
-        # waiting deletes the entry if the lock is taken. Afterwards the entry must stay, even if `enter` is repeated.
+        # True once the application has been told that this lock request is holding or waiting. From then on, a repeat
+        # of the request must not delete this znode, even if the repeat says not to wait.
         self.settled = False
         self.admitted = False
         # Whether this client had to wait for the lock, in which case others may be waiting behind it.
         self.waited = False
         self.wanted = False
         self.leaving = False  # whether a request to delete this queue entry has been sent
-        # This is true while the lock's queue is being read to find out whether this client has got the lock.
+        # Whether a read of the lock's queue is in progress, to find out if this client now holds the lock.
         self.checking = False
-        # Maps the name of each znode that is watched for this queue entry to the watch's set of subscribers. Other
-        # entries of this client may subscribe to the same watch.
+        # The znodes that this lock request watches, by name. Several requests of one client can share a watch, so each
+        # value is the set of all requests that share it.
         self.watched: dict[str, set[OwnClaim]] = {}
         # The name of the entry directly ahead in the queue, if its release is certain to give this client the lock.
         # Otherwise this is ''. For example, a writer behind several readers must wait for all of them.

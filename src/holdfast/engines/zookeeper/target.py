@@ -60,7 +60,9 @@ class ZooKeeperTarget:
 
     @property
     def identity(self) -> str:
-        """A text that identifies the ZooKeeper ensemble. All clients of the same ensemble have the same text."""
+        """A string that identifies the ZooKeeper ensemble. It is equal for all clients that connect to
+        the same hosts and root path.
+        """
         hosts = sorted(self.hosts.split(","))
         # A loopback address means a different server on each machine, so include this machine's name in that case.
         local = any(host.rpartition(":")[0] in ("localhost", "127.0.0.1", "[::1]") for host in hosts)

@@ -42,7 +42,9 @@ from .state import Operation, OwnClaim, SessionState
 from .watcher import ClaimWatcher
 
 TRIES = 8
-"""How often an operation is tried again because other clients changed the nodes that it had read."""
+"""The maximum number of attempts for an operation on a lock's queue. An attempt fails if another client changes the
+queue's znodes at the same time.
+"""
 
 
 def queue_of(children: Any, state: SessionState) -> ClaimQueue:
@@ -192,8 +194,9 @@ class TurnstileOperations:
         own = self.state.adopt(turnstile, queued, parent, self.state.checked(stat))
         if own is None:
             raise Unavailable(
-                f"this client's request for the lock {turnstile.address} is still queued from an earlier "
-                "session with ZooKeeper: try again when that session has expired"
+                f"the lock {turnstile.address} still has this client's request in its queue, left from an "
+                "earlier session with ZooKeeper: the request is removed when that session times out, so try "
+                "again then"
             )
         return own
 
@@ -235,8 +238,9 @@ class TurnstileOperations:
                 return earlier
             queued = queue.find(claim_id)
             if queued is not None and own is None and not tombstone:
-                # The entry belongs to another client, which is being evicted. Do not record this as a release with a
-                # tombstone node. The evicted client would then think that it had released the lock itself.
+                # The entry belongs to another client, which is being evicted. Just delete it. A normal release can also
+                # leave a marker znode, called a tombstone. Here that marker would make the evicted client think that it
+                # had released the lock itself.
                 (reply,) = yield [Delete(f"{parent}/{queued.name}", -1)]
                 if isinstance(reply, NoNodeError):
                     continue
@@ -309,15 +313,19 @@ class TurnstileOperations:
         return True
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Operation[dict[str, ClaimStatus]]:
-        """Confirm that the ZooKeeper session is alive, and return the status of each lease by its id."""
+        """Renew leases by confirming that the ZooKeeper session is alive. Return a dict from
+        each lease's id to its status.
+
+        ``items`` has one pair per lease: the lock, and this client's request for it.
+        """
         state = self.state
         requests: dict[str, Any] = {}
         plan: list[tuple[Turnstile, Claim, OwnClaim | None, str]] = []
         for turnstile, claim in items:
             parent, own = state.turnstile_path(turnstile.address), state.own_claim(turnstile, claim.id)
             if own is not None and own.is_member and own.admitted:
-                # For a group membership, check only this member's own node. If every member listed the whole group, the
-                # total cost would be quadratic in the number of members.
+                # This lease is a membership in a group of processes. Check only that the member's own znode exists. If
+                # all n members fetched the full member list on every renewal, the total cost would be O(n²).
                 path = own.path
                 requests[path] = Exists(path, None)
             else:

@@ -49,7 +49,8 @@ class ClaimWatcher:
         self.resync: Callable[[], None] = lambda: None
         self._session = session
         self._state = session.state
-        # The locks and groups whose queue changes this client has subscribed to, by address.
+        # The locks and groups that this client watches for clients joining or leaving. Each key is a kind and a
+        # name, such as "group:workers".
         self._turnstiles: dict[str, Turnstile] = {}
         # kazoo keeps every distinct watch callback in memory, so create only one for each watched group
         # of processes, and reuse it.

@@ -26,17 +26,25 @@ RETRY_S = 1.0
 """How long to wait before the next attempt after the engine did not answer."""
 
 WAIT_S = 10.0
-"""The timeout of one attempt to be elected. A scheduler that is shut down meanwhile notices it after this time."""
+"""The timeout, in seconds, for one attempt to become the leader. After the scheduler is shut down, its election thread
+may go on waiting for up to this long.
+"""
 
 RESIGN_S = 2.0
-"""For how long a scheduler that shuts down waits until the engine knows that it leads no more."""
+"""How many seconds a scheduler's shutdown waits for its leadership to be released. Once it is released, another
+scheduler can take over at once.
+"""
 
 LOOK_S = 0.25
-"""How often the leader looks for jobs that other processes have added to a shared job store. Their runs may be late by
-this time, beside their misfire_grace_time."""
+"""The interval, in seconds, at which the leader polls shared job stores for jobs that other processes have added.
 
-LOOK_SHARE = 0.05
-"""The greatest share of the time that the leader spends on that, if a job store is slow."""
+Such a job may be noticed late, so this interval is added to its misfire_grace_time.
+"""
+
+MAX_POLL_FRACTION = 0.05
+"""The largest fraction of its time that the leading scheduler spends polling job stores for new jobs. If a store is
+slow, the leader polls less often.
+"""
 
 
 class SchedulerCandidate:
@@ -51,28 +59,47 @@ class SchedulerCandidate:
         self._election = election
         self._leadership: Leadership | None = None
         self._has_led = False
-        """Whether the present attempt to lead has succeeded."""
+        """Whether this scheduler has won the leader election in its current attempt. It stays true after leadership
+        ends, until the next attempt is prepared.
+        """
         self._last_runs = LastRuns()
         self._present: set[str] = set()
-        """The ids of the jobs in memory, as they were last seen while the scheduler ran."""
+        """The ids of the scheduler's in-memory jobs. APScheduler drops those jobs at shutdown, so this copy is needed
+        to save their last run times afterwards.
+        """
         self._waits_since = monotonic()
         self._busy_at = -float("inf")
-        """When another scheduler was known to lead, on the clock `monotonic`."""
+        """The last time at which another scheduler was known to be the leader, as a `monotonic` timestamp."""
         self._leads_since = 0.0
         """When this scheduler began to lead, in seconds since 1970."""
         self._gap_s = 0.0
-        """For how long nobody led before this scheduler did, while it was up."""
+        """The estimated number of seconds without a leading scheduler, just before this one was elected.
+
+        It excludes any time before this scheduler started. Runs that became due in that gap may start this much later.
+        """
         self._private_gap_s = 0.0
-        """The same for jobs in memory, also for the time before this process was started."""
+        """The extra seconds by which an in-memory job may start late, if it became due before this
+        scheduler was elected leader.
+
+        It is at least twice the lease's TTL, because the job may have become due before this process even started.
+        """
         self._look_s = LOOK_S
         self._delay_s = 0.0
-        """For how long due jobs may have been overlooked, or kept back by an error."""
+        """The extra seconds to add to each job's misfire grace time, so that APScheduler does not skip a run that the
+        leader itself has delayed.
+
+        Such a delay happens when the leader finds a new job by polling, or retries after an error.
+        """
         self._is_stored = False
-        """Whether the engine has the last runs of all jobs in memory."""
+        """Whether the latest run times of all in-memory jobs have been saved on the lock server, where the
+        next leader can read them.
+        """
         self._next_check_at = 0.0
-        """When the scheduler will look for due jobs by itself, in seconds since 1970."""
+        """The time of the scheduler's next planned check for due jobs, in seconds since 1970. For a job that is due
+        earlier, the scheduler has to be woken.
+        """
         self._request: HandOverRequest | None = None
-        """A request that another scheduler should lead."""
+        """The request, if this scheduler has received one, to hand its leadership over to another scheduler."""
         self._news = threading.Event()
         self._closing = False
         self._thread = threading.Thread(target=self._run, name="holdfast-apscheduler", daemon=True)
@@ -102,14 +129,17 @@ class SchedulerCandidate:
         """Record that the scheduler will next check for due jobs in ``wait_s`` seconds. None means that
         it sleeps until it is woken.
 
-        ``failed`` means that the scheduler could not start all due jobs this time, so the next ones may be late.
+        ``failed`` means that the scheduler could not start all due jobs in this check. Jobs are then allowed to start a
+        little later in the next check.
         """
         self._delay_s = RETRY_S if failed else 0.0
         if not failed:
-            # This scheduler has caught up on the jobs that became due while no scheduler was the leader.
+            # Jobs that became due while there was no leader were given `_gap_s` extra seconds to start. All of them
+            # have now been started, so end that allowance.
             self._gap_s = 0.0
-        # A job that is due before `_next_check_at` is taken to be new, and wakes the scheduler early. Subtract 0.1 s, so
-        # that the job for which the scheduler is already waiting does not count as new.
+        # Another process may add a job that is due before the scheduler's next check. To detect that, the earliest due
+        # time is regularly compared with `_next_check_at`. Subtract 0.1 s, so that the job which the scheduler is
+        # already waiting for does not trigger an early wake-up.
         self._next_check_at = float("inf") if wait_s is None else wall() + wait_s - 0.1
 
     def note_run(self, job: Any, run_time: datetime) -> None:
@@ -121,13 +151,14 @@ class SchedulerCandidate:
         self._news.set()
 
     def allowed_delay_s(self, run_time: datetime, private: bool) -> float:
-        """Return the number of seconds to add to a job's misfire grace time for the run that was due at ``run_time``.
+        """Return how many extra seconds a job's run may start late. ``run_time`` is when the run was due.
 
-        A run can be late because of a change of leader, or because the leader learned of the job too late. Without the
-        extra time, APScheduler would skip such a run as missed.
+        APScheduler skips a run that is later than the job's ``misfire_grace_time``. The extra time prevents that when
+        the delay comes from a change of leader, or from the leader learning of the job late.
 
-        ``private`` means that the job is in an in-memory job store. After a change of leader, such a job gets at
-        least twice the lease's TTL.
+        ``private`` means that the job is stored in memory. Such a job continues the previous leader's schedule, and
+        may have become due before this process started. After a change of leader, it therefore gets at least twice
+        the TTL of the leader's lock.
         """
         if run_time.timestamp() >= self._leads_since:
             return self._delay_s
@@ -145,8 +176,8 @@ class SchedulerCandidate:
         if due is not None:
             job.modify(next_run_time=due)
         elif job.next_run_time <= now:
-            # The job has no runs left, because an earlier leader did the final one. If its next run were in the future,
-            # it would be a new job that reuses an old id, and would have to stay.
+            # This job is due here, but an earlier leader has already done its final run. Remove the job, so that it
+            # does not run twice. A job that is due in the future is kept: it must be a new job with an old id.
             log.info(
                 "removing the job %s from this scheduler, because its final run has already happened on "
                 "another machine",
@@ -194,7 +225,8 @@ class SchedulerCandidate:
             except Exception:
                 # A job's trigger may raise anything. This thread must survive, or jobs might never run again.
                 log.exception(
-                    "because of an unexpected error, this scheduler runs no jobs for now, and tries again in %g s",
+                    "because of an unexpected error (traceback below), this scheduler runs no jobs for now; "
+                    "it will try to become the leader again in %g s",
                     RETRY_S,
                 )
                 self._wait(RETRY_S)
@@ -212,8 +244,9 @@ class SchedulerCandidate:
         ttl_s = leadership.remaining_s
         now = monotonic()
         self._gap_s = min(now - self._waits_since, now - self._busy_at + ttl_s)
-        # Jobs in an in-memory job store continue the previous leader's schedule. One of their runs may have become due
-        # before this process even started. So extend their misfire grace time by at least twice the lease's TTL.
+        # The previous leader saved when each in-memory job last ran, and this scheduler continues from those times. So
+        # a run may have become due during the failover, before this process even started. `_gap_s` does not cover that
+        # time, so allow such a run to be late by two lease TTLs or more.
         self._private_gap_s = max(self._gap_s, 2 * ttl_s)
         self._leads_since = wall()
         self._is_stored = False
@@ -270,8 +303,8 @@ class SchedulerCandidate:
         ``cell`` is the record on the server that holds these times. If the write fails while this scheduler is still
         the leader, log a warning and arrange for a later retry.
         """
-        # Set the flag before saving, not after. If a job runs during the save, it clears the flag again, and
-        # that triggers another save.
+        # Set `_is_stored` before saving the jobs' last run times, not afterwards. A job that runs during the save
+        # resets it to False, which triggers another save.
         self._is_stored = True
         record = b"{}"
         if self._stores(private=True):
@@ -320,7 +353,7 @@ class SchedulerCandidate:
             log.debug("could not check the shared job stores for jobs that other processes have added: %s", trouble)
         finally:
             self._scheduler._jobstores_lock.release()
-        self._look_s = max(LOOK_S, (monotonic() - began) / LOOK_SHARE)
+        self._look_s = max(LOOK_S, (monotonic() - began) / MAX_POLL_FRACTION)
 
     def _wait(self, timeout_s: float | None = None) -> None:
         """Block until a job has run, the scheduler's state or its job stores have changed, or

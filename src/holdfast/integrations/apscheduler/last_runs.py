@@ -10,10 +10,14 @@ import re
 from collections.abc import Collection
 
 KEPT = 500
-"""How many jobs that are not in this process's memory are remembered: one-off jobs that ran, and jobs still to come."""
+"""The most last run times to keep for jobs that this scheduler does not have. Such a job may be a one-off job that has
+already run, or one that has not been added here yet.
+"""
 
 RANDOM_ID = re.compile("[0-9a-f]{12}4[0-9a-f]{19}")
-"""The id that APScheduler gives to a job without one. No other process has a job with this id."""
+"""A pattern for the random ids that APScheduler generates when the user gives a job no id. Such an id never
+exists in another process.
+"""
 
 
 class LastRuns:
@@ -22,7 +26,9 @@ class LastRuns:
     def __init__(self) -> None:
         self._all: dict[str, float] = {}
         self._elsewhere: dict[str, float] = {}
-        """The last runs in other processes of which this process's jobs do not know yet."""
+        """Maps a job's id to the time at which another process last ran that job. An entry is removed once the local
+        schedule has caught up with it.
+        """
 
     def note(self, job_id: str, at: float) -> None:
         """Record that this process ran the APScheduler job ``job_id``, which was due at the Unix time
@@ -43,9 +49,10 @@ class LastRuns:
                 self._all[job_id] = self._elsewhere[job_id] = at
 
     def take(self, job_id: str) -> float | None:
-        """Return the time at which another process last ran the job ``job_id``, and remove it from the pending updates.
+        """Return the Unix time at which another process last ran the job ``job_id``. The caller computes the
+        job's next run from that time.
 
-        The caller computes the job's next run from that time. Return None if no update is pending for the job.
+        Each time is returned only once. Return None if there is no new one.
         """
         return self._elsewhere.pop(job_id, None)
 

@@ -13,7 +13,9 @@ from datetime import datetime
 from typing import Any
 
 AllowedDelay = Callable[[Any, datetime], float]
-"""Returns by how many seconds a run of a job may be late, beside the job's own misfire_grace_time."""
+"""A function that returns how many seconds to add to a job's ``misfire_grace_time``. It gets the job and the
+time at which the run was due.
+"""
 
 
 class TolerantExecutor:

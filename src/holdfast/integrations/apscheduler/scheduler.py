@@ -20,7 +20,9 @@ from .modules import base, events, is_private, jobstores
 from .triggers import is_same_trigger
 
 ASK_S = 5.0
-"""For how long the answer to "does another scheduler lead?" is reused, while many jobs are added."""
+"""How many seconds to cache whether another scheduler is the elected leader. This saves requests when
+many jobs are added at once.
+"""
 
 Run = tuple[str, str, datetime]
 """The job store, the job's id, and the time for which the run was scheduled."""
@@ -51,10 +53,12 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         self._election = client.election(name, ttl_s)
         self._candidate: SchedulerCandidate | None = None
         self._processing_thread = 0
-        """The thread that starts due jobs at the moment, or 0."""
+        """The id of the thread that is currently submitting due jobs, or 0 if no thread is."""
         self._last_run: Run | None = None
         self._not_stored: Run | None = None
-        """The run after which the job's next run time could not be stored."""
+        """The last job run that was started before the job store raised an error, or None. The store may still list
+        that run as due, so it is remembered to avoid starting it twice.
+        """
         self._asked_at = -float("inf")
         self._another_leads = False
         super().__init__(*config, **options)
@@ -158,8 +162,8 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
                 self._another_leads = self._election.leader() is not None
             except HoldfastError as trouble:
                 log.warning(
-                    "cannot find out whether another scheduler runs the jobs; to be safe, jobs that are "
-                    "added again keep their saved next run times: %s",
+                    "cannot find out whether another scheduler runs the jobs; in case one does, a job that "
+                    "replaces a saved job with the same trigger keeps the saved next run time: %s",
                     trouble,
                 )
                 self._another_leads = True

@@ -7,7 +7,7 @@ from __future__ import annotations
 from typing import Any
 
 OPTIONS = ("timezone", "start_date", "end_date", "jitter")
-"""The attributes that decide when a trigger fires, and that its text leaves out."""
+"""The attributes of a trigger that affect when it fires, but are missing from ``str(trigger)``."""
 
 
 def is_same_trigger(new: Any, stored: Any) -> bool:

@@ -31,7 +31,9 @@ FILL_WAIT_S = 3600.0
 _flights: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, AsyncSingleFlight] = weakref.WeakKeyDictionary()
 
 _filling: ContextVar[frozenset[str]] = ContextVar("holdfast_filling", default=frozenset())
-"""The values that this task is computing. It must not wait for itself if it asks for one of them again."""
+"""The cache keys whose values the current asyncio task is computing. If the task requests one of these keys again, it
+must skip the key's lock, or it would deadlock.
+"""
 
 
 async def _run(function: Callable[..., Any], *args: Any, **options: Any) -> Any:

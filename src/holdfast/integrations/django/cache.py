@@ -41,10 +41,14 @@ _base: Any = import_module("django.core.cache.backends.base")
 DEFAULT = _base.DEFAULT_TIMEOUT
 
 NUMBERS = {"replicas": 3, "write": 2, "read": 2}
-"""The numbers of a `ShardedStore` by default. With any of them in its options, a cache is such a store."""
+"""The replication options of a `ShardedStore`, with their defaults.
 
-# Django creates a separate cache object for each thread. This dict lets all of them share one `ShardedStore`. Its key
-# is the cache's settings and, for an in-memory cache, the process id.
+If the cache's ``OPTIONS`` set any of them, these defaults apply to the rest. Otherwise the cache uses the faster but
+weaker settings of `ShardedStore.cache`.
+"""
+
+# Django creates a separate cache object for each thread. This dict lets them share one `ShardedStore`. It is keyed by
+# (cache settings, process id). The process id is 0 unless the cache is in memory.
 _stores: dict[tuple[str, int], ShardedStore] = {}
 
 
@@ -266,11 +270,11 @@ class ShardedCache(AsyncMethods, _base.BaseCache):  # type: ignore[misc]
         return sorted(set(self.iter_keys(search, version)))
 
     def iter_keys(self, search: str = "*", version: int | None = None, itersize: int | None = None) -> Iterator[str]:
-        """Return an iterator over the cache keys that match the glob pattern ``search``, like `keys`, but
-        reading them page by page.
+        """Iterate over the cache keys that match the glob pattern ``search``. Unlike `keys`, this
+        fetches them as they are needed.
 
-        The keys come in no particular order, and a key may come twice if a server fails meanwhile.
-        ``itersize`` has no effect.
+        The keys come in no particular order, and a key may come twice if a server fails meanwhile. ``version`` is
+        Django's cache key version. ``itersize`` is accepted but ignored.
         """
         head = self.make_key("", version=version)
         if self.make_key(search, version=version) != head + search:

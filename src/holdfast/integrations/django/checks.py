@@ -33,8 +33,10 @@ def check_locks(app_configs: object, **_: object) -> list[Any]:
     return [
         _checks.Warning(
             f"Locks exclude only other {others}.",
-            hint="If several machines run this project, give all of them one server: HOLDFAST = {'URL': 'redis://…'}, "
-            "or the variable HOLDFAST_URL.",
+            hint=(
+                "If several machines run this project, point all of them at the same lock server: set HOLDFAST = "
+                "{'URL': 'redis://…'}, or the environment variable HOLDFAST_URL."
+            ),
             id="holdfast.W001",
         )
     ]
@@ -53,15 +55,19 @@ def _check_cache(alias: str) -> Iterator[Any]:
         return
     if cache.in_memory:
         yield _checks.Warning(
-            f"Each process has values of its own in the cache {alias!r}, so processes do not share add() and incr().",
+            (f"The cache {alias!r} is private to each process, so add() and incr() do not work across processes."),
             hint="memory:// is for tests. Give the URLs of servers as LOCATION.",
             id="holdfast.W002",
         )
     elif not cache.always_atomic:
         yield _checks.Info(
-            f"In the few seconds after a server of the cache {alias!r} has failed or come back, add() and incr() are "
-            "not atomic: two clients may both add a key, and a count may be lost.",
-            hint='If locks or limits rely on them, use three servers or more, and "OPTIONS": {"replicas": 3, '
-            '"write": 2, "read": 2}. That is another cache, which begins empty.',
+            (
+                f"In the few seconds after a server of the cache {alias!r} has failed or come back, add() and "
+                "incr() are not atomic: two clients may both add the same key, and an increment may be lost."
+            ),
+            hint=(
+                'If locks or rate limits rely on add() or incr(), use three servers or more, and "OPTIONS": '
+                '{"replicas": 3, "write": 2, "read": 2}. After this change, the cache starts out empty.'
+            ),
             id="holdfast.I001",
         )

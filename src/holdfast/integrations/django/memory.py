@@ -34,8 +34,10 @@ def url_of(location: str) -> str:
 
 @functools.cache
 def _folder(pid: int) -> Path:
-    """Create a temporary folder that is deleted when this process exits. ``pid`` is this process's id, so that a forked
-    child does not delete the folder.
+    """Create a temporary folder that is deleted when the process ``pid`` exits.
+
+    Pass the current process id. A forked child inherits the exit handler, but has a different id and
+    so leaves the folder alone.
     """
     root = SHARED_MEMORY if os.access(SHARED_MEMORY, os.W_OK) else None
     folder = Path(tempfile.mkdtemp(prefix="holdfast-cache-", dir=root))

@@ -81,8 +81,9 @@ class LockUntilCommit(Lock):
         for connection in connections:
             end = _TransactionEnd(hold)
             connection.on_commit(end)
-            # `_Commit.of` registers a second `on_commit` callback. Skip that inside a Django `TestCase`. No real commit
-            # happens there, and the extra callback would break tests that assert how many were registered.
+            # `_Commit.of` adds one more `on_commit` callback, which releases the locks before the other
+            # callbacks run. A Django `TestCase` never really commits, so it needs none. There it would only
+            # break tests that count callbacks.
             if not any(map(_is_of_test_case, connection.atomic_blocks)):
                 _Commit.of(connection).ends.add(end)
 
@@ -99,8 +100,9 @@ class LockUntilCommit(Lock):
         super().__exit__(kind, error, trace)
 
     def release_late(self) -> None:
-        """Release the lock now that the database transaction around its ``with`` block has ended. Log a warning if
-        the lock was lost earlier.
+        """Release a lock that was kept past its ``with`` block, until the end of the enclosing database transaction.
+
+        Log a warning if the lock may have been lost in the meantime.
         """
         try:
             super().__exit__(None, None, None)

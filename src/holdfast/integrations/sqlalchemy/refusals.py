@@ -19,7 +19,9 @@ from ...errors import Misuse
 from .rows import Fenced
 
 CHECKED = "holdfast_checked"
-"""The execution option of statements that `execute_fenced` sends."""
+"""The name of an SQLAlchemy execution option that marks a statement as already checking its fencing token.
+`execute_fenced` sets it, so that its statements are not blocked.
+"""
 
 
 def _refuse(what: str, mapper: Mapper[Any]) -> None:
@@ -32,7 +34,7 @@ def _refuse(what: str, mapper: Mapper[Any]) -> None:
         raise Misuse(
             f"{what} would change rows of {name} without checking their fencing tokens: use "
             "execute_fenced(session, update(…), lease), or change the objects and flush the session. To skip "
-            f"the check on purpose, use {name}.__table__ in the statement"
+            f"the check on purpose, bypass the ORM by using {name}.__table__ in the statement"
         )
 
 

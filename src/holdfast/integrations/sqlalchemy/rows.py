@@ -26,9 +26,9 @@ class Fenced:
     row, set ``fence`` to the token of your lease. The flush then raises `StaleToken` if the row was already
     written with a newer token.
 
-    Set ``fence`` again in every transaction. After a commit, the session reloads the object, and ``fence`` may
-    then hold another writer's token. If you leave that value, the flush detects only newer tokens that were
-    written after you read the row.
+    Set ``fence`` again in every transaction. After a commit, the session reloads the object, and ``fence`` may then
+    hold a newer writer's token. If you forget, the flush checks that token instead of yours. It then detects only
+    writers that came after the reload.
 
     ORM statements and bulk methods that would bypass this check raise `Misuse`. Use `execute_fenced` instead.
     """
@@ -97,18 +97,22 @@ def _check_object(mapper: Mapper[Any], connection: Connection, row: Fenced) -> N
 
 
 def _check_row(mapper: Mapper[Any], connection: Connection, key: tuple[Any, ...], token: object) -> None:
-    """Raise `StaleToken` if a row was written under a newer token. Otherwise lock it until the transaction ends."""
+    """Raise `StaleToken` if the database row with the primary key ``key`` has a fencing token newer than ``token``.
+
+    Otherwise store ``token`` in the row, which keeps the row locked until the transaction ends.
+    """
     name = f"{mapper.class_.__name__} {key}"
     if not isinstance(token, (int, ColumnElement)):
         raise Misuse(
-            f"the attribute 'fence' of {name} must be the token of your lease (lease.token), not {shown(token)}"
+            f"the attribute 'fence' of the database object {name} must be the token of your lease "
+            f"(lease.token), not {shown(token)}"
         )
     fence = mapper.columns["fence"]
     table = fence.table
     assert isinstance(table, Table)
     where = [column == value for column, value in zip(_key_columns(mapper, table), key, strict=True)]
-    # The UPDATE below only checks the token, and the flush will send its own UPDATE too. Columns with `onupdate`, such
-    # as a change counter, must not change twice. Writing `column = column` suppresses `onupdate` here.
+    # SQLAlchemy sends its own UPDATE for this row in addition to the one below. A column with `onupdate`, such as a
+    # change counter, would then change twice. Setting `column = column` here prevents that.
     unchanged = {column: column for column in table.c if column.onupdate is not None}
     if connection.execute(update(table).where(*where, fence <= token).values({**unchanged, fence: token})).rowcount:
         return
@@ -147,9 +151,10 @@ def _include_children(session: Session, *_: object) -> None:
 
 @functools.lru_cache(maxsize=1024)
 def _post_update_relationships(mapper: Mapper[Any]) -> list[str]:
-    """Return the names of the mapper's relationships that change `Fenced` rows in a separate, later UPDATE.
+    """Return the names of the mapper's one-to-many relationships that have SQLAlchemy's ``post_update`` option.
 
-    These are the one-to-many relationships that have the option ``post_update`` and point to a `Fenced` class.
+    Only relationships to rows with a fencing token (`Fenced` classes) are included. SQLAlchemy changes those rows
+    in a separate, later UPDATE.
     """
     return [
         one.key

@@ -12,7 +12,7 @@ from .waiting import WaitingRow
 
 COLUMNS, MARGIN, GAP = 3, 40, 26
 LABELS = 46
-"""The width of the labels beside a panel's axis."""
+"""The width, in pixels, reserved for the labels on the y axis of each plot in the chart."""
 PLOT_WIDTH = (WIDTH - 2 * MARGIN - (COLUMNS - 1) * GAP) / COLUMNS - LABELS
 PLOT_HEIGHT, PANEL_HEIGHT, HEAD = 150, 248, 46
 STYLE = """\
@@ -32,9 +32,10 @@ SHAPES: dict[str, list[Point]] = {
     "Backoff": [(0, -5), (5, 4), (-5, 4)],
     "Adaptive": [(0, 5), (5, -4), (-5, -4)],
 }
-"""The mark of each strategy, as points around its position.
+"""The marker shape that the chart draws for each lock waiting strategy, as a polygon's corners
+relative to the data point.
 
-Others get a circle. Lines differ in shape as well as colour.
+Strategies that are not listed get a circle. The shapes let readers tell the lines apart without colour.
 """
 
 
@@ -145,7 +146,7 @@ class _Panel:
         else:
             index = next((index for index, tick in enumerate(self.ticks[1:], 1) if tick >= value), last)
             low, high = self.ticks[index - 1], self.ticks[index]
-            # A logarithmic scale has no place for 0, so draw 0 a factor of 10 below the next tick.
+            # A logarithmic scale cannot show 0. If the lower tick is 0, treat it as a tenth of the upper tick.
             low = low or high / 10
             part = (index - 1 + max(0.0, math.log(value / low) / math.log(high / low))) / last
         return self.bottom - part * PLOT_HEIGHT

@@ -34,9 +34,9 @@ class Contender(Protocol):
 
 
 Make = Callable[[], Contender]
-"""Makes the lock of one process.
+"""A factory that each benchmark process calls to create its lock object.
 
-It is pickled for other processes, so it must be a module's function or class, or a `partial`.
+It is pickled to reach those processes, so it must be a module-level function or class, or a `partial`.
 """
 
 

@@ -24,11 +24,15 @@ class Contest:
 
     seconds: float
     handovers_in_time: int
-    """How often the lock went from one process to another before the time was up."""
+    """How many times the lock passed from one process to another within the benchmark's duration, ``seconds``."""
     handovers: int
-    """The number of all hand-overs. Processes that still wait when the time is up get the lock once more."""
+    """How many times the lock passed from one process to another in total. This includes hand-overs after the
+    benchmark's deadline, when each process that is still waiting gets the lock one last time.
+    """
     waits: Sequence[Sequence[float]]
-    """How long each acquisition of each worker waited."""
+    """The times spent waiting for the lock, in seconds. There is one list per worker process, with
+    one entry per acquisition.
+    """
     cpu_s: float
     calls: int
 
@@ -39,7 +43,7 @@ class Contest:
     @property
     def acquisitions_per_s(self) -> float:
         """How often the lock was acquired per second."""
-        # Leave out the last acquisition of each process, because it ended after the measured time.
+        # Leave out each process's last acquisition, because it ended after the benchmark's deadline.
         return (sum(map(len, self.waits)) - len(self.waits)) / self.seconds
 
     @property

@@ -18,9 +18,11 @@ from .contest import Contest, Idle
 from .worker import HANDOVERS, LAST, STOP, interrupts_held_back, work
 
 PATIENCE_S = 120.0
-"""How long workers may take to answer, in addition to the time that the command itself takes."""
+"""How many seconds to wait for the benchmark's worker processes to reply, before the benchmark fails."""
 SETTLE_S = 0.2
-"""How long to wait until all workers are in the lock's queue."""
+"""A fixed delay, in seconds, before a measurement starts. It gives all worker processes
+time to join the lock's queue.
+"""
 
 
 class Team:
@@ -135,7 +137,10 @@ class ContenderCrew:
 
 
 def _command(pipes: Sequence[Connection], *command: Any) -> list[Any]:
-    """Send a command to worker processes, and return their answers."""
+    """Send a command to each of the benchmark's worker processes, and return their replies.
+
+    ``pipes`` has one connection per worker. The remaining arguments are the command's name and parameters.
+    """
     for pipe in pipes:
         pipe.send(command)
     return _answers(pipes)

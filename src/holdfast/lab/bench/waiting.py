@@ -40,7 +40,9 @@ class WaitingRow:
     calls_per_handover: float
     cpu_per_handover_s: float
     waiting_cpu_share: float
-    """CPU time of all waiters together, as a share of one core, while nobody releases the lock."""
+    """The total CPU load of the waiting processes, where 1.0 is one full core. It is measured while one process
+    holds the lock the whole time.
+    """
     waiting_calls_per_s: float
 
 
@@ -53,14 +55,15 @@ def measure(
     rounds: int = 1,
     done: Callable[[WaitingRow], object] = lambda row: None,
 ) -> list[WaitingRow]:
-    """Benchmark each of the ``strategies`` for waiting for a lock with each number of waiting processes in ``waiters``,
-    and return a row of results for each combination.
+    """Benchmark several ``strategies`` for waiting for a lock.
 
-    Each measurement runs for ``seconds``, and each process holds the lock for ``inside_s`` seconds at a time.
+    ``waiters`` lists the numbers of waiting processes to try. Return one row of results for each combination of a
+    strategy and a number.
+
+    One run lasts ``seconds``, and each process holds the lock for ``inside_s`` seconds at a time. ``done`` is called
+    with the result of each run. Each combination is run ``rounds`` times, and the run with the median throughput is
+    returned.
     """
-    # Each measurement is repeated `rounds` times, and the run with the median number of lock hand-overs is
-    # returned. The strategies are interleaved, so that other load on the machine affects them all alike. `done` is
-    # called with the result of each run.
     namespace = f"holdfast-lab-{os.getpid()}"
     names = map("waiting-{}".format, itertools.count())
     rows: list[WaitingRow] = []

@@ -109,9 +109,11 @@ def _contest(number: int, lock: Contender, inside_s: float, shared: Any, parent:
 def _wait(lock: Contender, pipe: Connection, settle_s: float, measure_s: float) -> None:
     """Measure how much CPU time and how many server requests this process uses while it waits for ``lock``. Send these
     figures and the elapsed time through ``pipe``.
+
+    The measurement starts after a warm-up of ``settle_s`` seconds, and lasts ``measure_s`` seconds.
     """
-    # A helper thread tries to acquire the lock, and blocks because another process holds it. After `settle_s` seconds,
-    # this thread measures the cost of that waiting for `measure_s` seconds.
+    # A helper thread tries to acquire the lock, and blocks because another process holds it. Meanwhile, this thread
+    # measures the cost of that waiting.
     failed: list[Exception] = []
 
     def take() -> None:

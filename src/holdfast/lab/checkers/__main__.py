@@ -35,8 +35,9 @@ def main(paths: Sequence[str]) -> int:
 
 
 def describe(verdict: Verdict, origin: float) -> list[str]:
-    """Format the verdict of one check of a recorded test as lines of text. Event times are
-    shown relative to ``origin``.
+    """Format a checker's ``verdict`` as lines of text: a summary, then the violations with the events that prove them.
+
+    Event times are shown in seconds after ``origin``.
     """
     lines = [str(verdict) if verdict.checked or not verdict.ok else f"{verdict.name}: nothing to check"]
     for violation in verdict.violations[:SHOWN]:

@@ -50,7 +50,7 @@ def check(events: Iterable[Event]) -> Verdict:
             who = ", ".join(dict.fromkeys(one.who for one in others)) or "nobody else"
             verdict.add(
                 "two at once",
-                f"{began.who} was admitted to {text(key)} while {who} held it: {held[key]} of {most} in use",
+                f"{began.who} acquired {text(key)} while {who} held it: {held[key]} of {most} permits in use",
                 *(one.own for one in others),
                 event,
             )

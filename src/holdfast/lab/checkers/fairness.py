@@ -3,15 +3,17 @@ to backends that promise it.
 
 Request B has unfairly overtaken request A if all of these are true:
 
-* The server had confirmed A's place in the queue (a ``queued`` event) before B was made.
-* While A still waited, B and other later requests held so many of the lock's permits that too few were left for A.
+* A came first: the server had confirmed A's place in the queue (a ``queued`` event) before B's
+client asked for the lock.
+* B got the lock while A still waited, and this blocked A. For a semaphore, that means that B and other later requests
+left too few permits for A.
 * A finally got the lock with the same fencing token that it had in the queue.
 
 A different token means that A had lost its place, because its process was paused or the server lost its data. Such
 cases are counted, but are not violations.
 
-Nothing is checked if the test recorded no ``queued`` events. The recorded times must meet the assumptions listed in the
-module `admission`. Each acquisition takes O(waiters × holders) time.
+Nothing is checked if the test recorded no ``queued`` events. All times must come from one clock, and a recorded hold
+must lie within the real one; see the module `admission`. Checking one acquisition takes O(waiters × holders) time.
 """
 
 from __future__ import annotations
@@ -33,7 +35,9 @@ class _Waiter:
     queued: Event
     weight: int
     place: int
-    """How many locks had been requested when this request was known to wait."""
+    """The sequence number of the newest lock request at the moment when the server confirmed this request as queued.
+    Any request with a higher number certainly came later.
+    """
     overtaken_by: list[Event] = field(default_factory=list[Event])
 
 
@@ -71,10 +75,10 @@ class _Queues:
         return self.waiting.get(of["key"], {}).pop(of["id"], None)
 
     def note_overtaking(self, began: Holding, holding: list[Holding], most: int) -> None:
-        """Mark the waiting requests that a new holder of a lock has overtaken.
+        """Mark each waiting lock request as overtaken if it is now blocked by holders that asked for the lock after it.
 
-        A request is overtaken if it is now blocked by holders that asked for the lock later. The argument ``began`` is
-        the new holder. ``holding`` lists all current holders, and ``most`` is the number of permits that the lock has.
+        Call this when a process acquires a lock. The argument ``began`` describes that acquisition. ``holding`` lists
+        all current holders. ``most`` is the lock's capacity: 1 for a plain lock, more for a semaphore.
         """
         number = self.number.get(began.id, 0)
         for waiter in self.waiting.get(began.key, {}).values():
@@ -120,7 +124,7 @@ def check(events: Iterable[Event]) -> Verdict:
                     whos = ", ".join(dict.fromkeys(own["who"] for own in waited.overtaken_by))
                     verdict.add(
                         "overtaken",
-                        f"{began.who} waited for {text(began.key)} before {whos} asked, and was admitted later",
+                        (f"{began.who} waited for {text(began.key)} before {whos} asked for it, but was overtaken"),
                         waited.queued,
                         *waited.overtaken_by[:3],
                         event,

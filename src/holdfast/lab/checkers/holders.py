@@ -85,8 +85,8 @@ class Holders:
         id, who, weight = own["id"], own["who"], own.get("weight")
         asked = self._weights.pop(id, 1)
         if id in self._over:
-            # An earlier event says that this lease has already ended. The process learned too late that it had got the
-            # lock, so do not count it as a holder.
+            # The lease ended before the process even learned that it had the lock. So the
+            # process never counts as a holder.
             self._over.discard(id)
             return None
         if own["at"] <= self._dying_until.get(who, -1.0) or id in self._by_id:

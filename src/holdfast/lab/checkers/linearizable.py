@@ -8,9 +8,9 @@ reply. The module `order_search` looks for such an order. Operations that did no
 * Refused by the server: the operation changed nothing. At some moment during the call, the key's state must
 have justified the refusal.
 
-One refusal is special. A lock holder must "open" a protected value before writing it, which shuts out earlier holders.
-A refused "open" may still have been in effect for a while. Its first attempt may have succeeded with the reply lost,
-and only the retry was refused, after a newer "open".
+The operation "open" is an exception. A lock holder calls it to become the only writer of a value. Even a refused "open"
+may have been in effect for a while. For example, A's "open" succeeds, but the reply is lost. Then a newer holder B
+opens the value. A retries and is refused, although it was the writer until B came.
 
 The search for one key gives up without a decision after `MOST_STEPS` steps, which takes some seconds.
 """
@@ -60,8 +60,8 @@ def check(events: Iterable[Event], most_steps: int = MOST_STEPS) -> Verdict:
             stuck = search(model, operations, most_steps)
         except GaveUp:
             verdict.undecided.append(
-                f"{text(key)}: {len(operations)} operations need more than {most_steps:,} steps: use fewer clients "
-                "at once, or record versions"
+                f"{text(key)}: checking {len(operations)} operations would take more than {most_steps:,} "
+                "steps: use fewer clients at once, or record the value's version with each result"
             )
             continue
         verdict.checked += len(operations)
@@ -101,10 +101,10 @@ def _contradiction(model: Model, key: Name, stuck: Stuck) -> str:
     operation = stuck.operation
     states = "; or ".join(map(model.describe, stuck.states[:SHOWN_STATES]))
     more = f"; or {len(stuck.states) - SHOWN_STATES} more" if len(stuck.states) > SHOWN_STATES else ""
-    while_ = f", whichever of {len(stuck.open)} open operations took effect" if stuck.open else ""
+    while_ = f", no matter which of the {len(stuck.open)} other pending operations took effect" if stuck.open else ""
     return (
-        f"{operation.call['who']}'s {operation.op} of {text(key)} cannot have been {_answer(operation)}{while_}: "
-        f"the state before it was {states}{more}"
+        f"{operation.call['who']}'s {operation.op} of {text(key)} was {_answer(operation)}, which is "
+        f"impossible{while_}: the key's state before it was {states}{more}"
     )
 
 

@@ -33,13 +33,17 @@ class HistoryOperation:
     op: str
     value: Hashable
     answer: Hashable
-    """The value in the answer."""
+    """The value that this operation returned to the client, such as the result of a read."""
     answers: bool
-    """Whether the answer has a value."""
+    """Whether this operation succeeded and its return value was recorded. If not, the field
+    ``answer`` is meaningless.
+    """
     version: int | None
     token: int | None
     fence: ModelFence | None = None
-    """For a cell (a stored value): the permission to write that this operation gets or uses."""
+    """For a value that only a lock's holder may write: the holder's fencing token and identity, under which this read
+    or write ran. An "open" operation creates this `ModelFence`, and later operations refer to it.
+    """
 
 
 class ModelFence(NamedTuple):
@@ -50,8 +54,8 @@ class ModelFence(NamedTuple):
 
     token: int
     claim: str
-    # A lock holder can ask for write permission several times during one lease. This is 1 for the first permission,
-    # 2 for the second, and so on. Only the newest permission is valid.
+    # A lock holder must "open" a stored value before writing it, and may do so several times during one lease. This
+    # field numbers those openings from 1. Only the newest one allows writes.
     opening: int
 
 
@@ -80,7 +84,7 @@ class Model(Protocol):
         ...
 
     def silent(self, operation: HistoryOperation) -> bool:
-        """Return whether an operation never changes the value, as a read does."""
+        """Return whether ``operation`` is read-only, that is, it can never change the state of the stored value."""
         ...
 
     def step(self, state: State, operation: HistoryOperation) -> State | None:
@@ -90,8 +94,10 @@ class Model(Protocol):
         ...
 
     def over(self, state: State, operation: HistoryOperation) -> bool:
-        """Return whether ``operation`` is impossible both in ``state`` and in every later state of the value. If so,
-        the linearizability checker no longer needs to consider it.
+        """Return whether it is too late for ``operation`` to take effect, now that the modelled
+        value has reached ``state``.
+
+        True means that no later state allows the operation either, so the linearizability checker can forget it.
         """
         # Returning False is always safe, but may make the linearizability check slower. Return True only if the
         # operation can never take effect any more.
@@ -177,7 +183,9 @@ class FencedRegisterModel(RegisterModel):
 
 
 class CellModel:
-    """The expected behaviour of a cell (a stored value), which only the latest holder of a lock may write."""
+    """The linearizability checker's model of a cell. A cell is a stored value that is guarded by a lock, and only that
+    lock's latest holder may write it.
+    """
 
     # The model knows four operations. "open" makes a lock holder the only permitted writer, until the next "open".
     # "put" writes the value, and "read" reads it. "drop" erases it, as when the servers lose their data.
@@ -194,8 +202,8 @@ class CellModel:
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
         self.drops = any(operation.op == "drop" for operation in operations)
         self.bump = int(any(operation.version is not None for operation in operations))
-        # Each "open" operation gives its caller a permission to write the value (a `ModelFence`). Keep these by
-        # operation id, so that later writes can be linked to the permission that they use.
+        # A lock holder calls "open" to become the value's only writer. Each such call gets a `ModelFence`. Keep the
+        # fences by call id, because later operations name the "open" that they rely on.
         fences: dict[Any, ModelFence] = {}
         numbers: dict[tuple[int, str], int] = {}
         for operation in operations:
@@ -260,10 +268,10 @@ class CellModel:
 
 
 def _below(one: ModelFence, other: ModelFence) -> bool:
-    """Return whether the write permission ``one`` is older than the write permission ``other``.
+    """Return whether the fence ``one`` is older than the fence ``other``.
 
-    The permission with the lower fencing token is older. A lock holder can also get several permissions during one
-    lease, all with the same token. Among those, the one that it got first is older.
+    A lock holder gets a fence each time it registers as the writer of a stored value. The fence with the lower fencing
+    token is older. If both come from the same lease, the one that was obtained first is older.
     """
     return one.token < other.token or (one[:2] == other[:2] and one.opening < other.opening)
 

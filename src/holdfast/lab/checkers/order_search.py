@@ -2,8 +2,8 @@
 explains all recorded results.
 
 The algorithm is that of Wing and Gong, with Lowe's just-in-time linearization and memoization. It reads the recorded
-events once, and keeps a set of *configurations*. Each is one possibility: a state of the key, and the pending
-operations that have already taken effect in it.
+events once, and keeps a set of *configurations*. A configuration is one guess at what has happened so far. It says what
+state the key is in, and which pending operations have already taken effect.
 
 When an operation returns, a configuration survives only if the operation has taken effect in it, or can do so now,
 perhaps after other pending operations. If none survives, that is a violation. The events up to that point are the
@@ -16,9 +16,9 @@ opens no new possibilities.
 * Identical operations of unknown outcome, such as two increments, take effect in the order of their calls. Swapping
 them would give the same result. So n of them add about n possibilities instead of 2 ** n.
 
-The problem is NP-complete. In the worst case, the time is exponential in the number of operations pending at
-once, including distinct ones of unknown outcome. If the results carry version numbers, these almost fix the
-order, and little is left to search.
+The problem is NP-complete. In the worst case, the time is exponential in the number of operations pending at once,
+including distinct ones of unknown outcome. The search is much faster if the results carry version numbers, since
+those reveal most of the order.
 """
 
 from __future__ import annotations
@@ -40,8 +40,10 @@ SHOWN_BEFORE = 3
 MOST_STEPS = 2_000_000
 
 
-PRUNED_FROM = 32
-"""The number of possible orders from which on redundant ones are removed."""
+PRUNE_ABOVE = 32
+"""The linearizability search prunes its candidate orders of operations once it has more than this many. It drops a
+candidate if another one can explain everything that the first could.
+"""
 
 
 class GaveUp(Exception):
@@ -56,11 +58,13 @@ class Stuck:
 
     operation: HistoryOperation
     states: list[State]
-    """The states that were possible just before the answer."""
+    """The states that the key could have been in just before ``operation`` returned its impossible result."""
     open: list[HistoryOperation]
-    """The other operations that were open at that time, or of unknown outcome."""
+    """The operations that might still have taken effect when ``operation`` returned. They were in progress,
+    or their outcome is unknown.
+    """
     before: list[HistoryOperation]
-    """The last answered operations that could have changed the state."""
+    """The last few writes to the key that completed before ``operation`` returned."""
 
 
 def search(model: Model, operations: Sequence[HistoryOperation], most_steps: int = MOST_STEPS) -> Stuck | None:
@@ -92,7 +96,9 @@ def _moments(operations: Sequence[HistoryOperation]) -> list[tuple[HistoryOperat
 
 
 Configuration = tuple[State, int]
-"""A possible value, and a bit for each operation that has taken effect to reach it."""
+"""One candidate in the linearizability search: (state of the key, bit mask). The mask says which pending operations are
+assumed to have taken effect already.
+"""
 
 
 class _Search:
@@ -103,8 +109,8 @@ class _Search:
     def __init__(self, model: Model, most_steps: int) -> None:
         self.model = model
         self.left = most_steps
-        # The linearizability search keeps every possibility that fits the history so far. Each one is a pair: the state
-        # of the key, and a bit mask that says which of the pending operations have already taken effect.
+        # These are the candidate explanations for the events read so far. Each is a pair: the state of the stored
+        # value, and a bit mask of the pending operations that have already taken effect.
         self.configurations: set[Configuration] = {(model.initial(), 0)}
         # These are the pending operations that cannot change the value, such as reads. Each pending operation is given
         # a bit (1, 2, 4, ...) as its id, and that is the dict key.
@@ -112,16 +118,16 @@ class _Search:
         # These are the pending operations that may change the value, such as writes. The dict key is the operation's
         # id, a single bit (1, 2, 4, ...).
         self.active: dict[int, HistoryOperation] = {}
-        # This groups interchangeable pending operations, such as two increments. It maps what they do to the list
-        # of their ids (single bits).
+        # This groups the ids of pending operations that are interchangeable, such as two increments. The dict key is
+        # the effect that they share. Each id is a power of two, for use in bit masks.
         self.alike: dict[Hashable, list[int]] = {}
-        # This is the reverse index of `alike`. It maps an operation's id (a single bit) to the key
-        # under which `alike` lists it.
+        # This is the reverse of `alike`: it maps a pending operation's id to the key of its group there.
         self.likes: dict[int, Hashable] = {}
         self.bits: dict[HistoryOperation, int] = {}
-        self.maybe = 0  # A bit mask of the pending operations that might never take effect.
-        # When the server refuses an operation, it may be refusing a retry whose first attempt succeeded unnoticed. This
-        # maps the id of the refused operation to the id of that possible first attempt.
+        self.maybe = 0  # Bit mask of the operations whose outcome is unknown.
+        # A client may retry after a lost reply. So a refused operation may have had an earlier attempt
+        # that succeeded. The search adds that attempt as an extra operation. This maps the refused
+        # operation's id to the extra one's id.
         self.first_attempts: dict[int, int] = {}
         self.answered: list[HistoryOperation] = []
         self._used = 0
@@ -152,14 +158,13 @@ class _Search:
     def answer(self, operation: HistoryOperation) -> Stuck | None:
         """Tell the linearizability checker that ``operation`` has returned its answer.
 
-        The checker discards every candidate order of operations that contradicts the answer.
+        The checker discards every candidate order of operations that contradicts the answer. If no candidate is left,
+        return a description of the violation. Return None if all is well so far.
         """
-        # The result is None if some order of the operations still explains all results so far. Otherwise it describes
-        # the linearizability violation.
         bit = self.bits[operation]
         kept = self._with(bit, operation)
         if not kept:
-            return self._stuck(operation)
+            return self._violation(operation)
         gone = bit | self.first_attempts.pop(bit, 0)
         self._spend(len(kept))
         self.configurations = {(state, done & ~gone) for state, done in kept}
@@ -168,7 +173,7 @@ class _Search:
             self.answered.append(operation)
             self._forget_what_was_done()
             self._forget_what_is_over()
-        if len(self.configurations) > PRUNED_FROM:
+        if len(self.configurations) > PRUNE_ABOVE:
             self._prune()
         return None
 
@@ -265,9 +270,10 @@ class _Search:
     def _better(self, one: int, other: int, silent: int) -> bool:
         return not (one & self.maybe & ~other) and not (other & silent & ~one)
 
-    def _stuck(self, operation: HistoryOperation) -> Stuck:
-        """Return the details of a linearizability violation: no order of operations explains
-        the result of ``operation``.
+    def _violation(self, operation: HistoryOperation) -> Stuck:
+        """Describe the linearizability violation that the search has just found.
+
+        Call this when no remaining order of operations can explain the result of ``operation``.
         """
         states = list(dict.fromkeys(state for state, _ in self.configurations))
         open_ = [one for one in (*self.active.values(), *self.silent.values()) if one.call is not operation.call]
@@ -280,7 +286,7 @@ def _effect(unknown: HistoryOperation) -> Hashable:
 
 
 def _first_attempt(refused: HistoryOperation) -> HistoryOperation:
-    """Return a copy of the operation ``refused`` whose outcome is unknown, to stand for an earlier attempt at it.
+    """Return a made-up first attempt at the operation ``refused``: the same call, but with an unknown outcome.
 
     A first attempt may succeed while its reply gets lost. The client then retries, and the server may refuse the retry.
     The linearizability checker has to allow for that.

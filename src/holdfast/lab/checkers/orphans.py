@@ -53,7 +53,10 @@ def check(events: Iterable[Event]) -> Verdict:
                     whose = f"{past[0]['who']} held it before" if past else "no process ever held it"
                     verdict.add(
                         "orphan",
-                        f"a claim with token {token} is left in the queue of {text(key)}: {whose}",
+                        (
+                            f"a lock request with token {token} is left in the queue of {text(key)} at the end of "
+                            f"the test: {whose}"
+                        ),
                         *past,
                         event,
                     )

@@ -1,12 +1,15 @@
 """Checks, from a test's recorded events, that each leadership, partition or exclusive lock had
 at most one owner at a time.
 
-No two owners may have the same fencing token either. There are no false alarms if the recorded times meet the
-assumptions listed in the module `admission`. The check takes constant time per event, and remembers every token.
+No two owners may have the same fencing token either. The check takes constant time per event,
+and remembers every token.
 
-This module also measures how long each of them had no owner, not counting the time before its first owner. A gap
-begins when the owner decides to release, or is killed. It ends when the next owner learns that it is the owner. So
-gaps are never underestimated.
+There are no false alarms if all times come from one clock, and each recorded hold lies within the real one. The module
+`admission` has the details.
+
+This module also measures the gaps between owners. A gap begins when the owner decides to release, or is killed.
+It ends when the next owner learns that it is the owner. So gaps are never underestimated. The time before the
+first owner is not counted.
 """
 
 from __future__ import annotations
@@ -75,7 +78,7 @@ def check(events: Iterable[Event]) -> Verdict:
 
 
 def gaps(events: Iterable[Event]) -> Iterator[Gap]:
-    """Yield each period in which a lock had no holder, although it had been held before."""
+    """Yield each period in which a lock had no holder. The time before a lock's first acquisition is not included."""
     # The events are in time order, so the periods are yielded in the order in which they end.
     holders = Holders()
     without: dict[Name, float] = {}

@@ -1,11 +1,12 @@
 """Checks that locks work again after a test has healed all injected faults.
 
 Only fault-free periods are checked. One begins with a recorded ``calm`` event, and ends with the next fault, kill or
-pause. Two things must not take longer than a time limit in such a period:
+pause. In such a period, two rules apply:
 
-* Waiting for an answer to a request. The wait counts from the request or from the start of the period, whichever is
-later. A request that gives up counts as answered, and a killed process needs no answer.
-* Requesting a free lock that nobody gets. The waits of successive requests that give up are added together.
+* Every request must be answered within a time limit. The wait counts from the request or from the start of the period,
+whichever is later. A request that gives up counts as answered, and a killed process needs no answer.
+* A lock must not stay free for longer than that limit while processes are waiting for it. If they keep giving up and
+asking again, their waits are added together.
 
 The limit is ``bound_s`` seconds, or the field ``progress_s`` of the test's ``start`` event if that is greater. It must
 be at least the longest lease. It must also be at least the longest queue length times the longest critical section.
@@ -38,8 +39,8 @@ class _Watch:
         self.longest_s = 0.0
         self.open: dict[tuple[str, Name], Event] = {}
         self.calm: Event | None = None
-        # Maps each lock to the last time at which it was acquired, became free, or a process gave up waiting for it.
-        # Only waiting after that time is added to `vain_s` below.
+        # Maps each lock to the time of its last acquisition, release or abandoned request. When the next request gives
+        # up, its wait is counted from this time at the earliest.
         self.changed: dict[Name, float] = {}
         # Maps each lock to the total number of seconds during which it was free even though a
         # process was waiting for it.
@@ -63,20 +64,20 @@ class _Watch:
         self.calm = None
 
     def changes(self, key: Name, at: float) -> None:
-        """Record that the lock ``key`` was acquired or became free. ``at`` is the time of that change.
+        """Record that the lock ``key`` was acquired or became free at the time ``at``.
 
-        This counts as progress, so the time that clients have waited for the lock in vain is reset to zero.
+        This shows that the lock is not stuck. So reset its total of time spent on unsuccessful requests.
         """
         self.changed[key] = at
         self.vain_s.pop(key, None)
 
     def gave_up(self, ask: Event, end: Event) -> None:
-        """Record that a process gave up waiting for a lock.
+        """Record that a process gave up waiting for a lock, and check whether the lock is stuck.
 
-        Report a violation if processes have been requesting this lock for too long while it was
-        free, and none of them got it.
+        A lock is stuck if it stays free for too long while requests for it keep failing. That
+        is reported as a violation.
 
-        ``ask`` is the event that recorded the request. ``end`` is the event that recorded the giving up.
+        ``ask`` and ``end`` are the recorded events at which the process started and stopped waiting.
         """
         if self.calm is None:
             return
@@ -86,17 +87,20 @@ class _Watch:
         if before_s <= self.bound_s < vain_s:
             self.verdict.add(
                 "nobody got it",
-                f"{text(key)} was free and requested for {vain_s:.1f} s without faults, and nobody got it",
+                (
+                    f"nobody got {text(key)} for {vain_s:.1f} s, although it was free, processes asked for it, "
+                    "and no fault was active"
+                ),
                 ask,
                 end,
             )
 
     def answered(self, begin: Event, at: float, *end: Event) -> None:
-        """Report a violation if a request waited more than ``self.bound_s`` seconds for its answer.
-        Only fault-free time counts.
+        """Report a violation if a request waited more than ``self.bound_s`` seconds for its answer. Only the time since
+        the test healed its injected faults counts.
 
-        ``begin`` is the event that recorded the request, and ``at`` is the time up to which the wait is measured.
-        ``end`` is the event that recorded the answer, and is omitted if none has come.
+        The wait runs from the request's event ``begin`` to the time ``at``. If the request was answered, pass the
+        answer's event as a third argument.
         """
         if self.calm is None:
             return

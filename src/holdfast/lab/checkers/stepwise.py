@@ -1,15 +1,14 @@
-"""Adjusts the linearizability check for backends, such as a Redis quorum, on which taking over a
-stored value is not atomic.
+"""Adjusts the linearizability check for backends, such as a Redis quorum, on which a change of writer is not atomic.
 
-A lock holder must "open" a protected value before it can write it. On these backends, that takes two steps. The first
-step makes the servers refuse earlier holders. Only the second step makes the "open" take effect. Tests on such a
-backend set the field ``stepwise`` in their ``start`` event.
+Before a lock holder can write a protected value, it must call ``open`` to become the only writer. On these backends,
+that call has two steps. First, the servers start refusing earlier holders. Only then does the caller become the writer.
+Tests on such a backend set the field ``stepwise`` in their ``start`` event.
 
-So an operation can be refused because of an "open" that has not taken effect yet. If the opening process dies, it never
-will. No sequential order of operations would explain that refusal.
+Between the two steps, the old writer is already refused, but there is no new writer yet. If the caller dies at that
+point, the second step never happens. No sequential order of operations would explain such a refusal.
 
-This module therefore excuses a refusal if an "open" with a higher fencing token was called before it. The
-linearizability check still has to explain all other refusals.
+This module therefore excuses a refusal if ``open`` was called earlier with a higher fencing token. The linearizability
+check still has to explain all other refusals.
 """
 
 from __future__ import annotations

@@ -4,15 +4,15 @@ repeat, even across restarts.
 An acquisition must have a higher token than every earlier one. The events prove that acquisition A was
 earlier than B in two cases:
 
-* A and B together need more permits than the lock has, so they cannot overlap, and A's holder was the first to
-learn that it had the lock.
+* A and B exclude each other, and A's holder learned of its success first. On a semaphore, they exclude each other if
+together they need more permits than it has.
 * A's holder already knew that it had the lock when B was requested.
 
 Only such pairs are compared, so there are no false alarms. The recorded times must meet the assumptions listed
 in the module `admission`.
 
-The time per event grows with the number of different permit counts that requests ask for. Every
-acquisition is kept in memory.
+The checker keeps every acquisition in memory. Its running time per event grows with the number of different permit
+counts that requests ask for.
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ def check(events: Iterable[Event]) -> Verdict:
     # `newest[lock][weight]` is the acquisition of `lock` that has the highest fencing token so far. There is a separate
     # entry for each `weight`, the number of permits that an acquisition takes.
     newest: dict[Name, dict[int, Event]] = {}
-    # A request must get a higher fencing token than all acquisitions before it. To check that, this maps each request's
-    # id to the earlier acquisition with the highest token.
+    # Maps a lock request's id to the acquisition that had the highest fencing token when the request was made. The
+    # request must get a higher token than that.
     before: dict[Name, Event] = {}
     seen: dict[tuple[Name, int], Event] = {}
     for event in events:
@@ -59,8 +59,10 @@ def check(events: Iterable[Event]) -> Verdict:
         if highest is not None and highest["token"] > token:
             verdict.add(
                 "token fell",
-                f"{began.who} was admitted to {text(key)} with token {token} after {highest['who']} with "
-                f"{highest['token']}",
+                (
+                    f"{began.who} acquired {text(key)} with token {token}, although {highest['who']} had earlier "
+                    f"got the higher token {highest['token']}"
+                ),
                 highest,
                 event,
             )

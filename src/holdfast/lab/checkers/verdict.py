@@ -12,7 +12,7 @@ SHOWN = 100
 """How many violations a verdict keeps. All are counted."""
 
 WRITTEN = 10
-"""How many of the kept violations are written to JSON, with their events."""
+"""The most violations that a test's checker writes to its JSON result, each with the events that prove it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,7 +22,7 @@ class Violation:
     text: str
     events: tuple[Event, ...] = ()
     kind: str = ""
-    """One or two words under which violations of this kind are counted."""
+    """A short label for the type of violation, such as "lost update". Violations are counted by this label."""
 
 
 @dataclass(slots=True)
@@ -34,13 +34,17 @@ class Verdict:
     name: str
     checked: int = 0
     violations: list[Violation] = field(default_factory=list[Violation])
-    """The first `SHOWN` violations."""
+    """The violations that the check found. Only the first ones are stored; the constant `SHOWN` is the limit."""
     counts: Counter[str] = field(default_factory=Counter[str])
-    """The number of violations of each kind, including those that are not kept."""
+    """How many violations of each kind were found. This counts all of them, even if the list
+    ``violations`` is cut short.
+    """
     undecided: list[str] = field(default_factory=list[str])
     """What the checker could not decide within its limits, and which limit was reached."""
     facts: dict[str, float] = field(default_factory=dict[str, float])
-    """Other results, such as the longest wait. The names include the units."""
+    """Measurements that the check made along the way, such as the longest wait. Each key includes its unit,
+    such as ``_s`` for seconds.
+    """
 
     @property
     def ok(self) -> bool:

@@ -42,11 +42,20 @@ def check(events: Iterable[Event]) -> Verdict:
         elif what in ("lost", "left"):
             over.setdefault(("ask", event["id"]), event)
     for name, event in (over | ended).items():
-        # Report each outcome whose request was never recorded. This has to wait until all events are read, because an
-        # outcome can be recorded before its request. That happens when a process is assigned a partition.
+        # Report each end event that has no matching start event. This check runs last, because a few events are
+        # recorded out of order: a process may record being assigned a partition before it records asking for one.
         if name not in begun:
-            verdict.add("no beginning", f"{event['what']!r} of the id {event['id']!r}, which has no beginning", event)
+            verdict.add(
+                "no beginning",
+                (
+                    f"the event {event['what']!r} with the id {event['id']!r} has no beginning: no request with that "
+                    "id was recorded"
+                ),
+                event,
+            )
     missing = [what for what in ("start", "end") if what not in seen]
     if missing:
-        verdict.undecided.append(f"the history has no {' and no '.join(missing)} event: check that it is complete")
+        verdict.undecided.append(
+            f"the test's recorded history has no {' and no '.join(missing)} event: check that it is complete"
+        )
     return verdict

@@ -80,8 +80,8 @@ class _Counter:
         self.final: Event | None = None
 
     def end(self, end: Event, verdict: Verdict) -> None:
-        """Count the outcome of one attempt to increment the counter. The argument ``end`` is the
-        recorded event with that outcome.
+        """Record how one attempt to increment the test's shared counter ended. The event ``end`` says whether it
+        succeeded, and which value it wrote.
 
         If an earlier increment wrote the same value, add a "lost update" violation to
         ``verdict``, the checker's result.
@@ -98,14 +98,16 @@ class _Counter:
         if first is not end:
             verdict.add(
                 "lost update",
-                f"{text(self.key)} was raised to {value} twice: one of the two updates is lost",
+                f"{text(self.key)} was incremented to {value} twice: one of the two updates is lost",
                 first,
                 end,
             )
 
     def judge(self, verdict: Verdict) -> None:
-        """Add a violation to ``verdict`` if the counter's final value is below the number of acknowledged increments,
-        or above the number that can have succeeded.
+        """Add a violation to ``verdict`` if the counter's final value is too low or too high.
+
+        The value must include every acknowledged increment. It may also include increments whose outcome
+        is unknown, but no others.
         """
         if self.final is None:
             return
@@ -173,7 +175,10 @@ class _Set:
                 if element not in seen and element in there:
                     verdict.add(
                         "stale",
-                        f"{call['who']} read {text(self.key)} without {text(element)}, which was acknowledged before",
+                        (
+                            f"{call['who']} read {text(self.key)} without {text(element)}, although adding that "
+                            "element was acknowledged before the read began"
+                        ),
                         end,
                         call,
                         read,

@@ -18,15 +18,17 @@ WINDOW_S = 0.1
 
 SUCCESSES, TROUBLES = ("own", "done"), ("gave_up", "failed", "unknown")
 WANTED = ("partition:",)
-"""Prefixes of keys that should always have an owner, even if nobody requests them."""
+"""Name prefixes of the locks that are assigned automatically, such as those of partitions. They should always have a
+holder. So their idle time counts as a hand-over even if no process recorded a request.
+"""
 
 CAUSES = {
     "released": "it was released",
     "deadline": "the holder's lease expired",
-    "told": "the holder learned that it had lost it",
+    "told": "the holder learned that it had lost the lock",
     "killed": "the holder was killed",
 }
-"""What ended a holding, by the reason that the history gives."""
+"""Maps each recorded reason for which a process stopped holding a lock to the phrase that the test report shows."""
 
 
 def why(cause: str) -> str:
@@ -73,7 +75,7 @@ class HandOver(NamedTuple):
 
     key: Name
     cause: str
-    # A hand-over of a lock starts as soon as the lock is free and a process is waiting for it.
+    # `start` is the first moment at which the lock was free and a process was waiting for it.
     start: float
     end: float
 
@@ -91,11 +93,15 @@ class ReportFigures:
 
     length_s: float = 0.0
     storm_s: float = 0.0
-    """When all faults were healed."""
+    """The length of the test's fault phase: the seconds from the start of the test until all
+    injected faults were healed.
+    """
     successes: list[int] = field(default_factory=list[int])
     """The number of successful operations in each window of `WINDOW_S`."""
     troubles: list[int] = field(default_factory=list[int])
-    """The number of failed operations, and of those with unknown outcome, in each window."""
+    """The number of unsuccessful operations in each interval of `WINDOW_S` seconds. An unknown
+    outcome counts as unsuccessful.
+    """
     faults: list[FaultSpan] = field(default_factory=list[FaultSpan])
     held: dict[Name, list[HeldSpan]] = field(default_factory=dict[Name, list[HeldSpan]])
     waited: dict[Name, list[WaitSpan]] = field(default_factory=dict[Name, list[WaitSpan]])
@@ -184,8 +190,8 @@ def _follow(events: Sequence[Event], origin: float, found: ReportFigures) -> Non
     """
     holders, fits = Holders(), capacities(events[0])
     asks: dict[Name, Event] = {}
-    # These are the ids of the lock requests that have been granted so far. They are needed because the grant of a
-    # partition may be recorded before the request for it.
+    # These are the ids of the lock requests granted so far. A grant is sometimes recorded before its request, and that
+    # request must not then be counted as waiting.
     given = set[Name]()
     free: dict[Name, tuple[float, str]] = {}
     for event in events:
@@ -230,11 +236,11 @@ class Moment(NamedTuple):
 
 
 def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin: float, most: int = 6) -> list[Moment]:
-    """Choose the most interesting time spans of a fault-injection test, up to ``most``, for
-    the report to show in detail.
+    """Choose the most interesting time spans of a fault-injection test, for the report to show in detail.
 
-    These are the violations listed in the checkers' ``verdicts``, and the slowest lock hand-overs in ``found``, the
-    test's statistics. Times in the result are relative to ``origin``.
+    The spans show violations and the slowest lock hand-overs. The violations come from the checkers'
+    ``verdicts``, and the hand-overs from the statistics in ``found``. ``most`` limits the number of spans. Their
+    times are relative to ``origin``.
     """
     # Violations are the most important thing to show, so they come first. Slow lock hand-overs follow, one for each
     # cause: the slowest after a release, the slowest after a kill, and so on.
@@ -253,17 +259,17 @@ def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin:
         if one.cause not in by_cause or by_cause[one.cause].length_s < one.length_s:
             by_cause[one.cause] = one
     for cause, one in sorted(by_cause.items(), key=lambda item: -item[1].length_s):
-        text = f"This took from when {why(cause)} until the next holder had it."
+        text = f"The hand-over began when {why(cause)}, and ended when the next holder had the lock."
         chosen.append(_around(f"Slowest hand-over when {why(cause)}", text, one.key, one.start, one.end))
     return chosen[:most]
 
 
 def _around(title: str, text: str, key: Name, start: float, end: float, events: tuple[Event, ...] = ()) -> Moment:
-    """Return a time span (`Moment`) for a test report to show in detail: from ``start`` to ``end``,
-    plus a margin on both sides.
+    """Return a `Moment` that covers the time from ``start`` to ``end``, plus a margin on both sides. A test report
+    shows such a period in detail.
 
-    ``title`` and ``text`` describe what happened to the lock ``key`` in that time, such as a slow hand-over. ``events``
-    are the recorded events that show it.
+    ``title`` and ``text`` describe what happened to the lock ``key``, such as a slow hand-over. ``events`` are the
+    recorded events that show it.
     """
     margin = max(0.02, (end - start) * 0.35)
     return Moment(title, text, key, max(0.0, start - margin), end + margin, events)

@@ -75,10 +75,10 @@ def _side_by_side(runs: Sequence[StormRun], found: Sequence[ReportFigures]) -> l
                 *(f"{_violations(run, promised):,}" for promised in (True, False)),
             ]
         )
-    heads = ["", "turns", "faults", "windows of 0.1 s with a success", "longest standstill"]
+    heads = ["", "turns", "faults", "share of 0.1 s windows with a successful operation", "longest standstill"]
     heads += [
         "99 % waited less than",
-        "free again after a kill, at most",
+        "longest lock hand-over after a holder was killed",
         "violations of what was promised",
         "losses in plain files",
     ]
@@ -125,12 +125,15 @@ def _verdict(run: StormRun) -> str:
     else:
         first = "All promises were kept."
     done = (
-        f"{results['members']} processes took {turns:,} turns in {results['seconds']:g} s, while {faults:,} faults "
-        "were injected."
+        f"{results['members']} processes acquired locks {turns:,} times in {results['seconds']:g} s, while "
+        f"{faults:,} faults were injected."
     )
     bound = ""
     if not broken and turns:
-        bound = f" 0 violations in {turns:,} turns: with 95 % confidence, fewer than {_share(3 / turns)} go wrong."
+        bound = (
+            f" 0 violations in {turns:,} acquisitions: with 95 % confidence, fewer than {_share(3 / turns)} "
+            "acquisitions go wrong."
+        )
     kind = "verdict broken" if broken else "verdict"
     return f'<div class="{kind}"><strong>{escape(first)}</strong><br>{escape(done + bound)}</div>'
 
@@ -147,11 +150,14 @@ def _availability(found: ReportFigures) -> list[str]:
     some = sum(count > 0 for count in windows)
     since, still_s = found.standstill()
     content = (
-        f"During the storm something succeeded in {some:,} of {len(windows):,} windows of 100 ms "
-        f"({100 * some / len(windows):.1f} %)." if windows else "No operation ever succeeded."
+        (f"While faults were injected, at least one operation succeeded in {some:,} of {len(windows):,} "
+f"windows of 100 ms ({100 * some / len(windows):.1f} %).") if windows else "No operation ever succeeded."
     )  # fmt: skip
     if still_s:
-        content += f" The longest standstill was {duration(still_s)}, {since:.1f} s after the start."
+        content += (
+            f" The longest time without a successful operation was {duration(still_s)}, beginning {since:.1f} s "
+            "after the start."
+        )
     return [
         "<h2>Did work go on?</h2>",
         _p(AVAILABILITY),
@@ -226,7 +232,7 @@ def _hand_overs(found: ReportFigures) -> list[str]:
     return [
         "<h2>How long did nobody have it?</h2>",
         _p(HAND_OVERS),
-        _legend(("good", "it was released"), ("bad", "its holder was killed, or lost it")),
+        _legend(("good", "it was released"), ("bad", "the holder was killed, or lost the lock")),
         pictures.histogram(series, "how many hand-overs took how long"),
         _table(["when", "times", "half within", "99 % within", "longest"], rows, numbers=4),
     ]

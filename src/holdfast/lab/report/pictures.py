@@ -13,7 +13,9 @@ from .figures import WINDOW_S, FaultSpan, Moment, ReportFigures
 WIDTH, LEFT, RIGHT = 1080, 116, 12
 PLOT = WIDTH - LEFT - RIGHT
 MOST_WINDOWS = 6000
-"""The largest number of windows to draw. Longer storms get wider windows."""
+"""The most time intervals to draw in the chart of successful and failed operations. For a longer test,
+neighbouring intervals are merged.
+"""
 BINS = [10 ** (power / 4) for power in range(-20, 13)]
 """The upper limits of a histogram's bins, from 10 µs to 1,000 s."""
 MOST_ROWS = 12
@@ -78,7 +80,7 @@ def availability(found: ReportFigures) -> str:
             for one in found.faults
             if one.kind == kind
         ]
-    return svg(bottom + 22, "what succeeded and what failed over time, with the faults", parts)
+    return svg(bottom + 22, "successful and failed operations over time, and when each fault was injected", parts)
 
 
 def _describe(fault: FaultSpan) -> str:
@@ -183,8 +185,9 @@ def _bin(value: float) -> int:
 
 
 def lanes(found: ReportFigures, moment: Moment) -> str:
-    """Return an SVG timeline of the time span ``moment``, with a row for each process. Its bars show when the process
-    held the lock and when it waited.
+    """Return an SVG timeline that shows when each process held a lock and when it waited, with one row per process.
+
+    The argument ``moment`` selects the lock and the period to draw. ``found`` has the statistics of the whole test.
     """
     start, end = moment.start, moment.end
     held = [one for one in found.held.get(moment.key, []) if one.start <= end and one.end >= start]

@@ -9,15 +9,17 @@ from ..storm import plan
 PROMISES = {
     "wellformed": ("The recorded history is complete", "events"),
     "admission": ("A lock had one holder at a time, and a semaphore no more than its permits", "admissions"),
-    "tokens": ("Fencing tokens rose, and none was used twice", "tokens"),
+    "tokens": ("Fencing tokens always increased, and none was used twice", "tokens"),
     "fairness": ("First come, first served", "waits"),
-    "owners": ("There was one owner at a time, and one for each token", "ownerships"),
-    "orphans": ("At the end, no claim was left without an owner", "final states"),
-    "progress": ("After the faults were healed, all work went on", "answers"),
+    "owners": ("There was one owner at a time, and no two had the same fencing token", "ownerships"),
+    "orphans": ("At the end, no abandoned request was left in a lock's queue", "final states"),
+    "progress": ("After the faults ended, requests were answered and locks were granted in time", "answers"),
     "writes": ("No acknowledged write was lost", "writes and reads"),
-    "linearizable": ("One order of the operations explains all answers", "operations"),
+    "linearizable": ("Reads and writes were linearizable: some sequential order explains all results", "operations"),
 }
-"""For each checker, what is promised and what was counted."""
+"""The row labels for the test report's table of guarantees. Each check's name maps to a pair: the guarantee that it
+verifies, and a plural noun for the things that it examines.
+"""
 
 FAULTS = {name: fault.what for name, fault in plan.FAULTS.items()}
 

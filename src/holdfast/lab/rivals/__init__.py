@@ -12,7 +12,7 @@ from .on_tooz import ToozRival
 from .on_zookeeper import KazooRival
 
 RIVALS = {
-    "redis-py": Rival("redis", "redis", "redis", RedisPyRival, "a key that expires; it is not renewed"),
+    "redis-py": Rival("redis", "redis", "redis", RedisPyRival, "a Redis key with an expiry time, which is not renewed"),
     "python-redis-lock": Rival("redis", "python-redis-lock", "redis_lock", PythonRedisLockRival, "renewed by a thread"),
     "pottery": Rival("quorum", "pottery", "pottery", PotteryRival, "Redlock on three servers"),
     "tooz-redis": Rival("redis", "tooz", "tooz", ToozRival, "its driver for Redis, with heartbeats"),

@@ -12,7 +12,7 @@ class AdapterOptions:
     """The options with which a fault-injection test creates its adapter for a third-party lock library."""
 
     url: str
-    """The engine's URL, as holdfast writes it."""
+    """The URL of the lock server, in the format that `holdfast.connect` accepts."""
     ttl_s: float
     who: str
 
@@ -45,7 +45,7 @@ class Rival(NamedTuple):
     """Another library whose lock is compared with that of holdfast."""
 
     engine: str
-    """The name of a site in `storm.targets.SITES`."""
+    """The kind of server that this library's lock runs on, such as "redis". It is a key of `storm.targets.SITES`."""
     package: str
     module: str
     make: Callable[[AdapterOptions], RivalLock]

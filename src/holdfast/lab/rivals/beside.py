@@ -22,9 +22,10 @@ from .compare import RivalFigures, figures
 from .member import KEY
 
 ENDURED = ("pause", "kill", "leave", "cut", "silence", "slow", "step", "restart")
-"""The faults that every library can be given.
+"""The faults to inject when lock libraries are compared.
 
-Eviction exists in holdfast only, and a flush says little about a lock.
+Two faults are left out. "evict" takes a lock away by force, which only holdfast supports. "flush" wipes the server's
+data, which reveals little about a library's quality.
 """
 OURS = "holdfast"
 HEAD = ("", "turns", "two at once", "lost updates", "after a kill", "nobody for", "told of a loss", "joined unawares")
@@ -39,10 +40,16 @@ def beside(
     say: Callable[[str], None],
     show: Callable[[str], object],
 ) -> bool:
-    """Compare the locks of holdfast with those of other libraries while faults are injected.
+    """Run the same fault-injection test on holdfast's lock and on the lock libraries in ``names``. Return whether
+    holdfast kept its guarantees.
 
-    All libraries go through the same test, and the results are shown in tables. Return whether holdfast kept its
-    guarantees. Raises `Unsupported` if a library is not installed.
+    ``plan`` has the test's settings, and ``ttl_s`` is the lease length in seconds. The test's files
+    are written to ``folder``.
+
+    ``check`` is called often, and may raise an exception to abort the test. ``say`` prints progress messages, and
+    ``show`` prints the result tables.
+
+    Raises `Unsupported` if a library is not installed.
     """
     for name in names:
         if find_spec(RIVALS[name].module) is None:
@@ -59,7 +66,7 @@ def beside(
             outcome = _storm(site, dataclasses.replace(plan, rival=rival), ttl_s, folder / site / name, check, say)
             kept = kept and (bool(rival) or outcome.ok)
             rows += _rows(name, outcome)
-        show(f"{SITES[site].title}: {plan.seconds:g} s each, seed {plan.seed}, leases of {ttl_s:g} s")
+        show(f"{SITES[site].title}: {plan.seconds:g} s per library, seed {plan.seed}, leases of {ttl_s:g} s")
         show(table(rows))
     return kept
 

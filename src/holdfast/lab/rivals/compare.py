@@ -22,18 +22,24 @@ class RivalFigures:
 
     turns: int
     two_at_once: int
-    """The number of turns that began while another process still believed that it held the lock."""
+    """How many times a process acquired the lock while another process still believed that it held the lock."""
     lost_updates: int
-    """The number of lost updates of a value in a plain file."""
+    """How many increments of the test's shared counter were lost. The counter is kept in an ordinary file,
+    protected only by the lock.
+    """
     updates: int
     orphan_s: float
-    """The longest time from the kill of a holder to the next turn. NaN if no holder was killed."""
+    """The longest time, in seconds, from killing the lock's holder until another process acquired the lock.
+    NaN if no holder was killed.
+    """
     go_on_s: float
-    """The longest time in which no process held the lock."""
+    """The longest gap between two successive holders of the lock during the test, in seconds."""
     told: int
-    """The number of holders that learned of a loss before or while they released the lock."""
+    """How many times a holder found out that it had lost the lock, at the latest when it tried to release it."""
     joined_unawares: int
-    """The number of holders that shared the lock with another process and never learned of it."""
+    """How many times a second process acquired the lock while the first holder still used it, and the
+    first holder never found out.
+    """
 
 
 @dataclass(slots=True)
@@ -85,11 +91,10 @@ def _follow(events: Iterable[Event]) -> _Followed:
 
 
 def _begins(found: _Followed, began: Holding, others: list[Holding]) -> None:
-    """Update the statistics in ``found`` for a process that has just acquired a lock; ``began``
-    describes that acquisition.
+    """Count one lock acquisition in ``found``, the running totals for a comparison of lock libraries.
 
-    ``others`` are the processes that still held the lock at that moment. If there are any, count a
-    case of overlapping holders.
+    The argument ``began`` describes the acquisition. ``others`` are the processes that still held the lock at that
+    moment. If there are any, also count a violation of mutual exclusion.
     """
     found.turns += 1
     if (at := found.killed_at.pop(began.key, None)) is not None:

@@ -10,9 +10,10 @@ from urllib.parse import urlsplit
 from .base import AdapterOptions, RivalAdapter
 
 SOCKET_TIMEOUT_S = 5.0
-"""How long a request may take, as with holdfast.
+"""The socket timeout, in seconds, for the Redis lock libraries that holdfast is compared with. holdfast's own
+requests have the same limit.
 
-Without this timeout, clients wait forever while the network is silent.
+Without a timeout, these clients would wait forever when a test blocks their traffic.
 """
 NAME = "rival"
 

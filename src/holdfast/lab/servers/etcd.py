@@ -97,9 +97,11 @@ class EtcdServer(EnsembleMember):
         self.token = self.request("auth/authenticate", {"name": user, "password": password})["token"]
 
     def require_login(self, user: str, password: str, prefix: str = "holdfast/") -> None:
-        """Turn on authentication in this etcd test server, and create an account for ``user`` with ``password``."""
-        # `user` may read and write all keys that begin with `prefix`. The user root has the same password, and may do
-        # everything.
+        """Turn on authentication in this etcd test server, and create an account for ``user`` with ``password``.
+
+        That user may read and write all keys that begin with ``prefix``. The user root gets the same password, and may
+        do everything.
+        """
         permission = {"permType": "READWRITE", "key": _text(prefix), "range_end": _text(prefix[:-1] + "0")}
         for path, body in (
             ("auth/user/add", {"name": "root", "password": password}),

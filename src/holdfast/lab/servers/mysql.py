@@ -49,8 +49,8 @@ class MySqlServer(ServerProcess):
         super().start()
 
     def argv(self) -> list[str]:
-        # MySQL's Unix socket is not used. It gets a short relative name, because a path in the test's folder
-        # could be too long for a socket.
+        # The tests connect over TCP, but the server creates a Unix socket anyway. Give it a short relative path,
+        # because a path in the test's folder could exceed the length limit for sockets.
         listen = [f"--port={self.port}", f"--socket=holdfast-{self.port}.sock"]
         return [*self._program(), *listen, f"--init-file={self.folder / 'init.sql'}"]
 
@@ -63,9 +63,10 @@ class MySqlServer(ServerProcess):
 
     @staticmethod
     def _base(program: str) -> list[str]:
-        """Return the command-line option ``--basedir``, which tells a MySQL or MariaDB server where it is installed.
+        """Return the extra command-line arguments that tell a MySQL or MariaDB server where it is installed.
 
-        ``program`` is the path of one of the server's executables. The list is empty if the option is not needed.
+        The result is a list with the option ``--basedir``, or an empty list if that is not needed. ``program`` is the
+        path of one of the server's executables.
         """
         base = Path(program).resolve().parent.parent
         return [f"--basedir={base}"] if programs_folder("mysql") else []

@@ -8,7 +8,9 @@ from .redis import RedisServer
 from .several import ServerGroup
 
 SYNCED = ("--appendonly", "yes", "--appendfsync", "always", "--no-appendfsync-on-rewrite", "no")
-"""Redis options that write each change to disk before it is acknowledged, as cells on a quorum need."""
+"""Redis options that write each change to disk before it is acknowledged. holdfast needs this to store values safely on
+a majority of Redis servers.
+"""
 
 
 class QuorumServers(ServerGroup[RedisServer]):

@@ -99,7 +99,9 @@ class ServerProcess:
     patience_s = 60.0
     """How long the server may take to start."""
     apart = False
-    """Whether the server ignores Ctrl-C at the terminal, so that only its owner ends it."""
+    """Whether to run the server in its own process group. Ctrl-C at the terminal then does not reach it, and the
+    program that started it decides when it stops.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder

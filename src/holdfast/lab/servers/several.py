@@ -67,11 +67,10 @@ class Ensemble(ServerGroup[M]):
     """Several servers that replicate their data and elect a leader, for tests."""
 
     def try_again(self, server: M) -> None:
-        """Refuse to retry ``server``, which has failed to start: raise `RuntimeError` and
-        quote the last part of its log.
+        """Handle a failed start of ``server`` by raising `RuntimeError`, with the last part of its log.
 
-        The base class would retry on another port. That cannot work in a replicated cluster, where the other
-        servers expect the original port.
+        This overrides the base class's method, which tries again on another port. That cannot work in a replicated
+        cluster, where the other servers expect the original port.
         """
         # Another port would not help, because the other servers expect this server at its port.
         raise RuntimeError(f"a server of the ensemble did not start: {(server.folder / 'log').read_text()[-2000:]}")

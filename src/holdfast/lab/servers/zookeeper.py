@@ -57,7 +57,8 @@ class ZooKeeperServer(EnsembleMember):
         java = shutil.which("java")
         if java is None:
             raise NotInstalled("java", "default-jre-headless")
-        # Allow short sessions for fast tests. Without forceSync, only a power failure can lose data.
+        # A low minSessionTimeout keeps the tests fast. The command line below also turns off fsync (forceSync=no). Data
+        # still survives a killed server, though not a power failure.
         (self.folder / "zoo.cfg").write_text(
             f"tickTime={TICK_MS}\nminSessionTimeout=1000\nmaxSessionTimeout=60000\ndataDir={self.folder}\n"
             f"clientPort={self.port}\nclientPortAddress=127.0.0.1\n4lw.commands.whitelist=*\nmaxClientCnxns=0\n"

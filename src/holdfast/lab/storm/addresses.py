@@ -18,7 +18,9 @@ Address = tuple[str, int]
 
 PORTS = {"redis": 6379, "valkey": 6379, "redis+quorum": 6379, "postgresql": 5432, "postgres": 5432, "etcd": 2379,
          "zookeeper": 2181, "mysql": 3306, "mariadb": 3306, "mongodb": 27017, "consul": 8500, "http": 80}  # fmt: skip
-"""The default ports of schemes whose URL can list all hosts. Only for these can a proxy be placed before each host."""
+"""Maps a URL scheme to its default port. A scheme is listed only if its URLs can name all of the backend's servers. A
+test needs those addresses to route each server's traffic through a fault-injecting proxy.
+"""
 
 AWS_SCHEMES = ("dynamodb", "s3")
 """The schemes whose URL names its server in the option ``endpoint``."""

@@ -23,7 +23,9 @@ from ..proxy import TcpProxy
 from .targets import StormTarget
 
 PATIENCE_S = 60.0
-"""How long to wait for something that all members should do soon."""
+"""The default timeout, in seconds, when a fault-injection test waits for its worker processes, for example
+until they have all started.
+"""
 
 
 class Interrupted(Exception):
@@ -98,7 +100,7 @@ class StormCrew:
     def __init__(self, target: StormTarget, options: dict[str, Any], folder: Path, check: Callable[[], None]) -> None:
         self.target, self.options, self.folder = target, options, folder
         self.check = check
-        """Raises `Interrupted` once the user has asked for the storm to end."""
+        """A callback that raises `Interrupted` if the user has asked to abort the test."""
         self.members: list[MemberProcess] = []
         self.write = Writer(folder, "nemesis")
         self._numbers = itertools.count(1)

@@ -5,9 +5,9 @@ There is no I/O here. Three faults need an adjustment:
 
 * **kill**: a process may be killed before it can record that its lease has expired. It is treated as having lost the
 lock when the lease expired.
-* **evict**: the test takes a lock from its holder by force, and the holder notices only at its next renewal. It is
-treated as having lost the lock when the eviction began. This does not apply if it took more than one lease length to
-notice. Evicting a request that was only waiting changes nothing.
+* **evict**: the test takes a lock from its holder by force, and the holder notices only at its next renewal. The holder
+is treated as having lost the lock when the eviction began. But a holder that needs more than one lease length to notice
+is not excused. Evicting a request that was only waiting changes nothing.
 * **flush**: the test wipes the server's data. All holders lose their locks at that moment, and all stored values become
 empty. Only writes made after the last flush must survive to the end. Fencing tokens must still rise.
 """
@@ -23,7 +23,7 @@ from ..checkers.holders import Holders, Name
 from ..history import OUTCOMES, Event, by_time
 
 CELL = "cell "
-"""The prefix of keys that name a cell."""
+"""In a test's recorded events, a ``key`` with this prefix names a value stored on the server, not a lock."""
 
 
 def excused(events: Iterable[Event]) -> list[Event]:
@@ -65,15 +65,15 @@ def _run_out(events: list[Event]) -> Iterator[Event]:
 def surely_waited(
     claim: ClaimView, capacity: int, before: Iterable[ClaimView], after: Iterable[ClaimView], *, fair: bool
 ) -> bool:
-    """Return whether the lock request ``claim`` was certainly still waiting, and not holding the lock, when
-    a test removed it by force.
+    """Return whether the lock request ``claim`` was certainly waiting, and not holding the lock, at the
+    moment when a test evicted it.
 
-    ``before`` and ``after`` are the lock's queue just before and just after the removal. ``capacity`` is the number of
-    permits that the lock has. ``fair`` says whether the lock is granted in queue order.
+    ``before`` and ``after`` are snapshots of the lock's queue around the eviction. ``capacity`` is the number of
+    permits that the lock has. Pass ``fair=True`` if the lock is granted in queue order.
     """
-    # An entry that blocks `claim` both before and after the removal has blocked it all the time. If such entries leave
-    # too few permits, `claim` cannot have held the lock. In a fair (FIFO) queue, every earlier entry blocks it;
-    # otherwise only holders do.
+    # Add up the permits of the requests that block `claim` in both snapshots of the queue, `before` and `after`. If
+    # they leave too few permits for `claim`, it was waiting the whole time. In a fair (FIFO) queue, every earlier
+    # request blocks it. Otherwise only holders do.
     ahead = itertools.takewhile(lambda one: one.id != claim.id, before) if fair else before
     still = {one.id for one in after if fair or one.admitted}
     return sum(one.weight for one in ahead if one.id in still and (fair or one.admitted)) + claim.weight > capacity

@@ -29,9 +29,11 @@ STEPS_S = (-86400.0, -3600.0, -30.0, -1.0, 1.0, 30.0, 3600.0, 86400.0)
 WAYS: tuple[Way, ...] = ("both", "both", "up", "down")
 
 SHARED = ("evict", "restart", "flush")
-"""Faults of the engine, which concern all members."""
+"""The faults that are injected on the server, and not into one worker process of the test."""
 AT_ONCE = ("cut", "step")
-"""Faults of a member that need no healing."""
+"""The faults that hit a worker process for only an instant, such as a connection reset. The test does
+not have to undo them later.
+"""
 EVICTED = ("holders", "waiter", "waiter", "all")
 HIT_A_HOLDER = 0.5
 LAST_BYTES = 8192
@@ -108,7 +110,9 @@ class Nemesis:
         self._run_due_steps(float("inf"))
 
     def _run_due_steps(self, at: float) -> None:
-        """End the injected faults whose time is over."""
+        """Run the scheduled callbacks that are due by the time ``at``. Each one ends an injected fault, for example by
+        resuming a paused process.
+        """
         for step in sorted(self._later, key=lambda step: step[0]):
             if step[0] <= at:
                 self._later.remove(step)
@@ -164,7 +168,7 @@ class Nemesis:
         self.crew.start()
 
     def _leave(self, member: MemberProcess) -> None:
-        """Inject a graceful shutdown: tell the worker process ``member`` to release its locks and exit."""
+        """Tell the test's worker process ``member`` to release its locks and exit. This is the fault called "leave"."""
         # Even this orderly exit is recorded as a fault, because the process is killed if it takes too long, and
         # may still hold locks then.
         self._fault("leave", member.name)

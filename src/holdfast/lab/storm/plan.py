@@ -11,33 +11,35 @@ from typing import NamedTuple
 class FaultKind(NamedTuple):
     """A kind of fault that tests can inject, such as a killed process."""
 
-    # `weight` says how often it is chosen, and `what` describes it for users.
-
+    # Faults are picked at random. One with twice the weight is picked twice as often.
     weight: int
+    # This is the description of the fault that users see.
     what: str
     network: bool = False
-    """Whether the fault needs a proxy between the member and the engine."""
+    """Whether this is a network fault. It then needs a proxy between the test's worker processes and the server."""
     server: bool = False
-    """Whether the fault needs a server that the storm has started."""
+    """Whether the fault acts on the server process. It is then possible only if the test has
+    started that server itself.
+    """
     default: bool = True
-    """Whether the fault is injected unless the user chooses others."""
+    """Whether the fault is enabled by default."""
 
 
 FAULTS = {
-    "pause": FaultKind(6, "a member is paused (SIGSTOP), usually for longer than its leases last"),
+    "pause": FaultKind(6, "a worker process is paused (SIGSTOP), usually for longer than its leases last"),
     "kill": FaultKind(6, "a member is killed (SIGKILL) and replaced"),
-    "leave": FaultKind(2, "a member releases everything, ends, and is replaced"),
+    "leave": FaultKind(2, "a worker process releases its locks, exits, and is replaced"),
     "cut": FaultKind(4, "a member's connections are reset", network=True),
     "silence": FaultKind(
         4, "a member's traffic is blocked, one way or both, without closing connections", network=True
     ),
     "slow": FaultKind(3, "every message of a member is delayed by 20 to 400 ms", network=True),
     "step": FaultKind(2, "a member's wall clock is set forward or back, by seconds or days"),
-    "evict": FaultKind(2, "claims of holders or waiters are removed, as by `holdfast evict`"),
+    "evict": FaultKind(2, "holders or waiters are removed from a lock by force, as by `holdfast evict`"),
     "restart": FaultKind(1, "the server is killed and restarted with its saved data", server=True),
     "flush": FaultKind(1, "the server loses all its data (Redis)", server=True, default=False),
 }
-"""All faults by name. The command's help and the report show these descriptions."""
+"""All kinds of faults, by name. Their descriptions appear in the command-line help and in the test report."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +56,6 @@ class StormPlan:
     every_s: tuple[float, float] = (0.2, 1.2)
     """The shortest and the longest time between two faults."""
     away_at_once: int = 2
-    """The number of members that may have a lasting fault at one time."""
+    """The most worker processes that may be under an ongoing fault, such as a pause, at the same time."""
     rival: str = ""
     """The name of another library whose locks are used; empty for holdfast's."""

@@ -88,7 +88,7 @@ def member_of(options: dict[str, Any]) -> tuple[StormMember, list[Workload]]:
 def main() -> None:
     """Run a test process that uses locks while faults are injected."""
     die_with_parent()
-    # On Ctrl-C, the main process first ends all faults and then this process.
+    # Ignore Ctrl-C. The parent process handles it: it heals the injected faults first, and then stops this process.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     logging.basicConfig(level=logging.CRITICAL)
     warnings.simplefilter("ignore")

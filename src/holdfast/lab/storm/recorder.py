@@ -26,10 +26,11 @@ from ...hooks.event import ENDS
 from ..history import Writer
 
 WHY = {"released": "released", "handed_over": "released", "lost": "told", "detached": "released"}
-"""The reason that is recorded for each hook event that ends a lease."""
+"""Maps each client event that ends a lease to the reason that is written to the test's log."""
 
 INTERNAL_KINDS = ("assign", "partitions")
-"""Kinds of turnstiles that holdfast uses internally. They are not recorded, since their hooks report releases too late.
+"""The kinds of locks that holdfast uses internally to assign partitions. Tests do not record them. Their releases are
+reported only after the fact, so they would seem to be held for longer than they were.
 """
 
 
@@ -54,8 +55,10 @@ class Recorder:
         return f"{self.write.who}.{next(self._numbers)}"
 
     def ask(self, key: str, weight: int = 1) -> None:
-        """Record that this client requests a lock."""
-        # `weight` is how much of the lock's capacity is requested.
+        """Write an event to the test's log, saying that this client requests the lock ``key``.
+
+        ``weight`` is the number of permits requested, as for a semaphore.
+        """
         self._asks[key] = id = self.new_id()
         self.write("ask", key=key, id=id, **({} if weight == 1 else {"weight": weight}))
 

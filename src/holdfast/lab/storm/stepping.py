@@ -12,8 +12,10 @@ from collections.abc import Callable
 
 
 def install() -> Callable[[float], None]:
-    """Replace `time.time` and `time.time_ns` with a clock that a test can shift forward or back."""
-    # Return the function that sets its offset in seconds.
+    """Replace `time.time` and `time.time_ns` with a clock that a test can shift forward or back.
+
+    Return a function that sets how many seconds this clock is ahead of the real one.
+    """
     real, real_ns = time.time, time.time_ns
     offset_s = 0.0
 

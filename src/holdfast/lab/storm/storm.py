@@ -33,23 +33,32 @@ from .workloads import WORKLOADS, Workload
 from .workloads.base import WAIT_S
 
 PATIENCE_S = 5.0
-"""How long requests to the engine are repeated before and after the storm.
+"""How many seconds the main process of a fault-injection test keeps retrying a failed request to the server.
 
-It is generous, since a busy machine must not lose the results of a long storm.
+It is generous because the final state is read at the very end. A slow reply on a busy machine would
+otherwise waste a long test.
 """
 
 CALM_S = 1.0
-"""How long the members go on after the last fault is healed, in addition to the longest lease."""
+"""How many extra seconds a test's worker processes keep running after the last fault is healed. This is added to the
+time that the longest lease needs to expire.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class CheckedWorkload:
-    """A workload of a fault-injection test, given by name, together with the verdict of one correctness check on it."""
+    """The result of one correctness check in a fault-injection test.
+
+    ``workload`` names the scenario that was checked, such as incrementing a shared counter.
+    ``verdict`` is what the check found.
+    """
 
     workload: str
     verdict: Verdict
     promised: bool
-    """Whether holdfast promises this. False for plain files, which a lock alone cannot protect."""
+    """Whether holdfast guarantees that this check passes. It is False for checks of data that the test keeps in
+    ordinary files. Such data has no fencing, so a lock alone cannot protect it.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +71,7 @@ class StormOutcome:
     faults: Counter[str]
     seconds: float
     acquired: Counter[str]
-    """The number of acquisitions of each workload."""
+    """How many times locks were acquired, counted separately for each of the test's workloads."""
     judged: list[CheckedWorkload]
 
     @property
@@ -86,9 +95,11 @@ def impossible_faults(target: StormTarget, faults: Sequence[str]) -> dict[str, s
     found: dict[str, str] = {}
     for name in faults:
         if FAULTS[name].network and not target.hosts:
-            found[name] = "no proxy can be placed between a member and this engine"
+            found[name] = (
+                "the test cannot route connections to this backend through its proxy, which injects network faults"
+            )
         elif FAULTS[name].server and not target.servers:
-            found[name] = "only a server that the storm has started can be restarted or emptied"
+            found[name] = "only a server that the test has started itself can be restarted or wiped"
         elif name == "flush" and not target.flushes:
             found[name] = "only Redis servers can be emptied"
     return found
@@ -185,8 +196,11 @@ def _finish_calmly(crew: StormCrew, target: StormTarget, say: Callable[[str], No
 def _record_final_state(
     crew: StormCrew, client: Client, target: StormTarget, kinds: Sequence[type[Workload]], options: dict[str, Any]
 ) -> None:
-    """Add the final state to the history of a fault-injection test: which locks are still held, and which values the
-    workloads (``kinds``) have left on the server.
+    """Record the final state at the end of a fault-injection test: each lock's queue, and the
+    values left on the server.
+
+    ``kinds`` are the test's workload classes, which say what to read. ``crew`` manages the worker processes and writes
+    the test's log. ``target`` describes the servers under test.
     """
     # First wait until the locks of killed processes have expired.
     until = now() + 1.5 * target.expiry_s + 5

@@ -41,12 +41,16 @@ class StormTarget:
     url: str
     ttl_s: float
     expiry_s: float
-    """The longest time until the claims of a dead process expire."""
-    # The test started these servers itself, so it is allowed to kill them. This is empty if it uses existing servers.
+    """The longest time, in seconds, for which a lock can stay held after its holder has died."""
+    # The server processes that the test has started and may kill. Servers that were already running are not listed.
     servers: Sequence[ServerProcess] = ()
     flushes: bool = False
     url_by_port: Callable[[int], str] | None = None
-    """For one server whose address is not in the URL: returns a URL that leads to another port, that of its proxy."""
+    """A function that takes a proxy's port, and returns a URL for reaching the lock server through that proxy.
+
+    It is set only if ``url`` contains no host and port to replace. For example, Kubernetes keeps
+    them in a kubeconfig file.
+    """
 
     @property
     def hosts(self) -> list[Address]:
@@ -65,12 +69,18 @@ class StormSite(NamedTuple):
 
     title: str
     serve: Callable[[Path], Any] | None = None
-    """Returns a context manager that runs the engine's servers in a folder."""
+    """A function that takes a folder for data files, and returns a context manager that runs the lock servers. None for
+    SQLite, which needs no server.
+    """
     least_ttl_s: float = 0.1
     expiry_s: Callable[[float], float] = lambda ttl_s: ttl_s
-    """Returns the longest time until the claims of a dead process expire, for a given length of leases."""
+    """A function that takes the lease TTL, and returns how long a dead process's lock can stay
+    held. Both are in seconds.
+    """
     url: Callable[[Any, float], str] = lambda servers, ttl_s: servers.url
-    """Returns the URL of the running servers, for a given length of leases."""
+    """A function that takes the running servers and the lease TTL, and returns the URL to connect to.
+    ZooKeeper needs the TTL in its URL.
+    """
     flushes: bool = False
     """Whether the servers can be made to lose all their data."""
     environment: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext
@@ -126,13 +136,14 @@ def _session_url(server: Any, ttl_s: float) -> str:
 
 
 def _observed_expiry_s(ttl_s: float) -> float:
-    """Return the longest time, in seconds, for which a dead process's lock can stay held if its
+    """Return the longest time, in seconds, for which a dead process's lock can stay held if
     leases last ``ttl_s`` seconds.
 
-    This applies to document stores that cannot expire leases themselves, so that the waiting clients have to time them.
+    This is for backends such as S3, which cannot expire leases. There, a waiting client uses its own clock to
+    decide that a lease has expired.
     """
-    # A client waits a full TTL from the moment when it first sees a lease. If the lease is already almost one TTL old
-    # by then, it lasts for two TTLs in total.
+    # A waiting client starts its countdown of one TTL when it first sees the lease. That may be almost one TTL after
+    # the holder's last renewal, so the two times add up.
     return 2 * ttl_s * (1 + DRIFT_SHARE)
 
 
@@ -169,7 +180,7 @@ SITES = {
     "s3": StormSite("S3 (MinIO)", S3Server, expiry_s=_observed_expiry_s, url=_new_url, environment=local_credentials),
     "consul": StormSite("Consul", ConsulServer, expiry_s=_observed_expiry_s),
 }
-"""The engines that a storm can start, by name."""
+"""The kinds of lock servers that a fault-injection test can start for itself, by name."""
 
 
 def existing_target(url: str, ttl_s: float = TTL_S) -> StormTarget:

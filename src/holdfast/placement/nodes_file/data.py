@@ -15,7 +15,9 @@ from .short_forms import NUMBER, split_weight
 from .text import NamedText, Position
 
 USUAL_PORTS = {"2181", "2379", "3306", "5432", "6379", "6380", "8080", "11211", "26379", "27017"}
-"""Numbers that are more probably a port than a weight, as in ``10.0.0.7: 6379``."""
+"""Well-known port numbers. In an entry such as ``10.0.0.7: 6379``, the number would normally be the server's weight.
+These numbers are rejected there, because the user probably meant a port.
+"""
 
 _MORE_THAN_A_NAME = re.compile(rf"\s(?:{NUMBER.pattern}$|(?:weight|zone)=)")
 
@@ -37,10 +39,11 @@ def read_data(text: NamedText, data: object, *, exact: bool = False) -> Describe
             for option, value in options.items():
                 _check_option(text, options.get("algorithm", "ring"), option, value)
             return described
-        # Without a key "nodes", the whole dict may map node names to their settings. `exact` forbids that shorthand.
+        # The file has no "nodes" section. It could be a shorthand that lists the nodes at the top level, such as {"a":
+        # 2, "b": 1}. That shorthand is not accepted if `exact` is true.
         is_map = _is_map_of_nodes(fields)
         if exact or not is_map:
-            hint = ": put the names into a table [nodes]" if is_map else _hint(fields)
+            hint = ": put the node names under the TOML heading [nodes]" if is_map else _hint(fields)
             text.wrong(None, f'there is no list or table "nodes"{hint}')
         if fields and all(field_name(field) in FIELDS for field in fields):
             # The mapping has only keys such as "name" or "weight", so it describes one node rather than several.
@@ -56,8 +59,8 @@ def as_map(data: object) -> dict[str, Any] | None:
 
 def _is_map_of_nodes(fields: dict[str, Any]) -> bool:
     if "points" in fields or [*fields.values()] == [None]:
-        # Neither kind of dict maps node names to their settings. A dict with "points" holds options for the hash ring.
-        # A lone key without a value, such as "servers:" in YAML, is the heading of an empty list of nodes.
+        # These keys are not node names. "points" is an option of the hash ring. A lone key without a value, such as
+        # "servers:" in YAML, is the heading of an empty list of nodes.
         return False
     if all(field_name(field) in FIELDS for field in fields) or all(map(_is_url, fields.values())):
         return True
@@ -77,7 +80,9 @@ def _is_url(value: object) -> bool:
 def _hint(fields: dict[str, Any]) -> str:
     for name, value in fields.items():
         if isinstance(value, dict) and "servers" in value:
-            return f": {shown(name)} looks like a pool of twemproxy; call its servers nodes, and leave out the rest"
+            return (
+                f": {shown(name)} looks like a twemproxy pool; keep only its 'servers' list, and rename that to 'nodes'"
+            )
     lists = [name for name, value in fields.items() if isinstance(value, list) or field_name(name) == "nodes"]
     if len(lists) == 1:
         return f", but {shown(lists[0])}: call it nodes"
@@ -101,7 +106,13 @@ def _add_all(nodes: NodeList, written: object, start: int | None) -> None:
                     name, weight = split_weight(item)
                     if _MORE_THAN_A_NAME.search(name):
                         hint = 'write it as in {"name": "a", "weight": 2}'
-                        text.wrong(at, f"{shown(name)} may be a name, or a name with a weight or a zone: {hint}")
+                        text.wrong(
+                            at,
+                            (
+                                f"cannot tell whether {shown(name)} is just a name, or includes a weight or a zone: "
+                                f"{hint}"
+                            ),
+                        )
                 nodes.add(name, at, 1.0 if weight is None else weight)
         nodes.refuse_heading(partial(text.find, str(next(iter(nodes.nodes), "")), start))
     elif isinstance(written, dict):
@@ -126,15 +137,18 @@ def _add_named(nodes: NodeList, name: str, value: Any, at: Callable[[], int | No
         value = {"url": value}
     if not isinstance(value, dict):
         if not nodes.exact and ":" not in name and str(value) in USUAL_PORTS:
-            hint = f"write {name}:{value} in a list, or {value}.0 for a weight"
-            text.wrong(at, f"{value} may be the port or the weight of node {name!r}: {hint}")
+            hint = f"for a port, write {name}:{value} as a list item; for a weight, write {value}.0"
+            text.wrong(at, f"cannot tell whether {value} is the port or the weight of node {name!r}: {hint}")
         nodes.add(name, at, value)
         return
     fields = cast(dict[str, Any], value)
     for field in fields:
         if field not in ("weight", "zone", "url"):
             hint = f' (quote a name with dots: "{name}.{field}")' if isinstance(fields[field], dict) else ""
-            text.wrong(partial(text.find_key, field, at), f"a node can have weight and zone, not {shown(field)}{hint}")
+            text.wrong(
+                partial(text.find_key, field, at),
+                f"a node can have the fields 'weight', 'zone' and 'url', not {shown(field)}{hint}",
+            )
     places = {field: partial(text.find_key, field, at) for field in fields}
     nodes.add(
         name, at, fields.get("weight", 1.0), fields.get("zone"),

@@ -17,17 +17,19 @@ MAX_NODES = 1 << 18
 """The most nodes in a nodes file."""
 
 NAME_FIELDS = ("name", "node", "host", "hostname", "server", "address", "url")
-"""The fields of a table or an object that can have the name of a node. The first one that is there counts."""
+"""The CSV columns or JSON fields from which a node's name can be taken, in order of preference."""
 
 HEADINGS = {
     f"{word}{end}"
     for word in (*NAME_FIELDS, "endpoint", "instance", "ip", "machine", "port", "weight", "zone")
     for end in ("", "s")
 }
-"""Words that are probably the heading of a list, if they come first."""
+"""Common column titles. If a list of server names begins with one of these words, the word is probably a
+heading rather than a server.
+"""
 
 CELL_ERRORS = {"#n/a", "#nv", "#ref!", "#name?", "#value!", "#div/0!", "#null!", "#num!"}
-"""Texts that spreadsheets write where a formula fails."""
+"""The error values of spreadsheet formulas, in lower case."""
 
 MISSING = {"-", "n/a", "na", "nan", "<none>", "none", "null", "undefined", *CELL_ERRORS}
 """Texts that programs write where a value is missing."""
@@ -90,9 +92,15 @@ class NodeList:
         except Misuse as wrong:
             text.wrong(at, str(wrong))
         if not self.exact and (doubt := _doubt(name)):
-            text.wrong(at, f"the name {shown(name)} {doubt}; if it is meant so, write the nodes in TOML")
+            text.wrong(
+                at,
+                (
+                    f"the name {shown(name)} {doubt}; to use this name anyway, list the nodes in a TOML file, where "
+                    "names are taken literally"
+                ),
+            )
         if name in self.nodes:
-            text.wrong(at, f"the node {name!r} is given twice; for a larger share give a weight")
+            text.wrong(at, f"the node {name!r} is given twice; to send it more keys, list it once with a higher weight")
         if len(self.nodes) == MAX_NODES:
             text.wrong(at, f"a nodes file has {MAX_NODES:,} nodes at most, and this one has more")
         if weight is None:
@@ -119,9 +127,21 @@ class NodeList:
         if zone is None:
             return None
         if not self.exact and isinstance(zone, str) and zone.casefold() in MISSING:
-            self.text.wrong(at, f"the zone {zone!r} may mean that there is none: write no zone then, or another name")
+            self.text.wrong(
+                at,
+                (
+                    f"the zone {zone!r} looks like a placeholder for a missing value: leave the zone out, or give it "
+                    "another name"
+                ),
+            )
         if not self.exact and isinstance(zone, str) and (odd := _odd_characters(zone)):
-            self.text.wrong(at, f"the zone {shown(zone)} {odd}; if it is meant so, write the nodes in TOML")
+            self.text.wrong(
+                at,
+                (
+                    f"the zone {shown(zone)} {odd}; to use this zone anyway, list the nodes in a TOML file, where "
+                    "names are taken literally"
+                ),
+            )
         try:
             return check_name(zone, "zone")
         except Misuse as wrong:
@@ -133,8 +153,11 @@ class NodeList:
         """
         first, *others = self.nodes or [""]
         if not self.exact and others and self.nodes[first] == Node() and _is_heading(first, others):
-            hint = f"remove it, or give the nodes as a table or in TOML if one is called {first}"
-            self.text.wrong(at, f"{first!r} looks like the heading of the list: {hint}")
+            hint = (
+                f"remove that entry; if {first} really is a node, list the nodes in TOML or under a header row "
+                "such as name,weight"
+            )
+            self.text.wrong(at, f"the first entry, {first!r}, looks like a heading rather than a node: {hint}")
 
     def described(self, options: dict[str, Any] | None = None, at: Position = None) -> DescribedNodes:
         """Return the servers that were read from a file, together with the file's ``options``. Call this after
@@ -156,15 +179,16 @@ def describe_template(name: str) -> str:
     Otherwise return an empty string.
     """
     if _RANGE.search(name):
-        return "stands for several names: write each of them"
-    return "has a variable that was not replaced" if _VARIABLE.search(name) else ""
+        return "looks like a pattern for several node names: write out each name"
+    return "contains an unexpanded shell or template variable" if _VARIABLE.search(name) else ""
 
 
 def _is_heading(first: str, others: list[str]) -> bool:
-    """Return whether ``first``, the first line of a list of node names, is a heading rather than a node.
+    """Return whether a list of node names begins with a heading. ``first`` is the list's first line,
+    and ``others`` are the rest.
 
-    A common column title counts as a heading. So does a plain word such as ``Production``, if all the remaining lines
-    (``others``) look like host names, such as ``db-1``.
+    Common column titles, such as "hostname", always count as headings. A word such as "Production" counts only if all
+    other lines look like host names, such as "db-1".
     """
     if first.casefold() in HEADINGS:
         return True
@@ -174,15 +198,15 @@ def _is_heading(first: str, others: list[str]) -> bool:
 
 def _doubt(name: str) -> str:
     if name.casefold() in MISSING:
-        return "is what programs write for a missing value"
+        return "looks like a placeholder for a missing value"
     if odd := _odd_characters(name):
         return odd
     if template := describe_template(name):
         return template
     if _RULE.fullmatch(name):
-        return "looks like a line between the parts of a list"
+        return "looks like a separator line, such as ---"
     if "," in name and "://" not in name:
-        return "has a comma, and may be several names"
+        return "has a comma, so it looks like a list of several names"
     if split_weight(name)[1] is not None:
         return "looks like a name and a weight: write the weight as a number of its own"
     return ""
@@ -196,5 +220,7 @@ def _odd_characters(name: str) -> str:
     if name != name.strip():
         return "begins or ends with a space"
     if name != unicodedata.normalize("NFC", name):
-        return "has accents as separate characters, as macOS saves them, which makes it another name"
+        return (
+            "stores its accents as separate characters, as macOS does, so it differs from the same name typed normally"
+        )
     return ""

@@ -16,10 +16,15 @@ _WORD = re.compile(r"\S+")
 _PART = re.compile(r"[^,\s]+")
 _OPTION = re.compile(r"(weight|zone)=")
 _WITH_OPTIONS = re.compile(r"[^,\s]+(,(weight|zone)=[^,\s]*)+")
-"""A node as the option ``--node`` of ``holdfast store`` takes it."""
+"""Matches a node name followed by comma-separated options, such as ``a,weight=2,zone=east``.
+``holdfast store --node`` uses the same syntax.
+"""
 
 _TITLE = re.compile(r"\s*+(?:[^\W\da-z_][^\W\d]*+ [^\W\d][^\n=]*+\n)++[ \t]*+\n")
-"""Lines of several words above an empty line, such as ``Our caches``. They begin with a capital letter."""
+"""Matches a title at the top of a list of servers, such as ``Our caches``, so that it can be skipped.
+
+Each line of a title starts with a capital letter and has several words. An empty line must follow the title.
+"""
 
 _OTHER_FORMAT = re.compile(r"""[<>|;`“”„‘’]|^[{}]|^//|^["']|["':]$|^\[(?!\w*:[\w:.%]*\])""")
 """Signs that a line is in another format, such as a row of a table, or a part of a program."""
@@ -42,9 +47,21 @@ def read_names(text: NamedText, *, exact: bool = True) -> DescribedNodes:
         if template := describe_template(word):
             text.wrong(start, f"{shown(word)} {template}")
         if _OPTION.match(word):
-            text.wrong(start, f"{shown(word)} is not a node: write a weight as in a=2, and zones into a file")
+            text.wrong(
+                start,
+                (
+                    f"{shown(word)} is not allowed in a comma-separated list of nodes: write a weight as in a=2; to "
+                    "set zones, list the nodes in a file"
+                ),
+            )
         if weight is not None and "." not in weight and NUMBER.fullmatch(word):
-            text.wrong(start, f"{word} may be a node or the decimals of a weight: write it as in a={weight}.{word}")
+            text.wrong(
+                start,
+                (
+                    f"cannot tell whether {word} is a node name or follows a decimal comma: write a fractional weight "
+                    f"as in a={weight}.{word}, or list the nodes in a file"
+                ),
+            )
         name, weight = split_weight(word)
         _check_equals(text, name, start)
         nodes.add(name, start, 1.0 if weight is None else weight)
@@ -70,26 +87,32 @@ def read_lines(text: NamedText) -> DescribedNodes:
         words = [(word[0], at + word.start()) for word in pattern.finditer(line)]
         first, start = words[0]
         if "," in first:
-            hint = "a name with a comma needs TOML, and a table a header such as name,weight"
+            hint = (
+                "if this file is a table, add a header such as name,weight; if the comma is part of the name, "
+                "use a TOML file"
+            )
             text.wrong(start, f"each line must be one node, not {shown(first)} ({hint})")
         _check_format(text, first, start)
         _add_line(nodes, words)
     nodes.refuse_heading(lambda: text.find(next(iter(nodes.nodes))))
     if not nodes.nodes:
-        text.wrong(None, "there are no nodes: write one name in each line")
+        text.wrong(None, "there are no nodes in this file: write one name per line")
     return nodes.described()
 
 
 def _check_format(text: NamedText, name: str, at: int) -> None:
     if "://" not in name and _OTHER_FORMAT.search(name):
-        hint = "a table needs a header such as name,weight, and a name like this has to be in TOML"
+        hint = (
+            "if this file is a table, add a header such as name,weight; if the name really has special "
+            "characters, use a TOML file"
+        )
         text.wrong(at, f"{shown(name)} does not look like the name of a node; {hint}")
 
 
 def _check_equals(text: NamedText, name: str, at: int) -> None:
     before, equals, after = name.partition("=")
     if equals and "://" not in name:
-        text.wrong(at, f"after {before}= comes the weight of the node, a number, not {shown(after)}")
+        text.wrong(at, f"{before}= must be followed by a number, the weight of the node, not {shown(after)}")
 
 
 def _add_line(nodes: NodeList, words: Sequence[tuple[str, int]]) -> None:
@@ -111,10 +134,10 @@ def _add_line(nodes: NodeList, words: Sequence[tuple[str, int]]) -> None:
     name, short = split_weight(" ".join(word for word, _ in others))
     if short is None and len(others) > 1:
         (first, _), (word, at), *_ = others
-        title = "" if nodes.nodes else "; if this line is a title, begin it with #"
+        title = "" if nodes.nodes else "; if this line is the file's title, begin it with # to make it a comment"
         if NUMBER.fullmatch(word):
             hint = f"write {first}:{word} or {first} weight={word}{title}"
-            text.wrong(at, f"{word} may be the port or the weight of node {first!r}: {hint}")
+            text.wrong(at, f"cannot tell whether {word} is the port or the weight of node {first!r}: {hint}")
         hint = f"(a name with spaces needs TOML){title}"
         text.wrong(at, f"after a name only its weight and zone=… may follow, not {shown(word)} {hint}")
     _check_equals(text, name, start)

@@ -28,7 +28,9 @@ SHOWN = 40
 """How many characters of a list of names an error message shows."""
 
 SIGNIFICANT_LINES = 200
-"""How many lines are searched for signs of YAML."""
+"""How many lines at the start of a file are examined to decide whether the file is YAML. Comments
+and empty lines do not count.
+"""
 
 _JSON = re.compile(r"""\s*+(?:\{\s*+["}]|\[\s*+(?:["\[{\]]|-?\d[\d.]*+\s*+[,\]])|"[^"\n]*+"[ ]*+(?:\n|$))""")
 _TOML_NODES = re.compile(r"""(?m)^[ \t]*+(?:\[{1,2}+[ \t]*+["']?nodes["']?[ \t]*+[.\]]|["']?nodes["']?[ \t]*+=)""")
@@ -131,7 +133,11 @@ def _read(source: str) -> DescribedNodes | Placement:
         return read_table(text, header)
     if lines and lines[0].startswith(("//", "/*")):
         text.wrong(
-            text.text.index(lines[0]), "remove this comment: in nodes files, comments begin with #, and JSON has none"
+            text.text.index(lines[0]),
+            (
+                "remove this comment: a file that lists nodes cannot have // or /* comments (use # instead, "
+                "except in JSON)"
+            ),
         )
     if any(map(_YAML_LINE.match, lines)):
         return _from_data(text, parse_yaml(text))

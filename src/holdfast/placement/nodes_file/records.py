@@ -32,7 +32,9 @@ def add_record(
     for written, value in record.items():
         field = field_name(written)
         if field not in FIELDS:
-            nodes.text.wrong(find_field(written), f"a node can have name, weight and zone, not {shown(written)}")
+            nodes.text.wrong(
+                find_field(written), f"a node can have the fields 'name', 'weight' and 'zone', not {shown(written)}"
+            )
         if field in fields:
             nodes.text.wrong(find_field(written), f"{field} is given twice for one node")
         fields[field] = value
@@ -44,7 +46,7 @@ def add_record(
         if named_by in HOST_FIELDS:
             name = _with_port(nodes.text, name, port, at)
         elif not any(field in fields for field in (*HOST_FIELDS, "url")):
-            nodes.text.wrong(at, f"node {name!r} has a port, but no host: call the field {named_by} host")
+            nodes.text.wrong(at, f"node {name!r} has a port, but no host: rename the field '{named_by}' to 'host'")
     nodes.add(name, at, fields.get("weight", 1.0), fields.get("zone"))
     url = fields.get("url")
     if named_by != "url" and isinstance(name, str) and isinstance(url, str):
@@ -61,5 +63,11 @@ def _with_port(text: NamedText, host: str, port: object, at: Position) -> str:
     if number is None:
         text.wrong(at, f"the port of node {host!r} must be a whole number, not {shown(port)}")
     if host.count(":") == 1 or "]:" in host or "://" in host:
-        text.wrong(at, f"the host {host!r} is more than a host, and a port is given beside it: remove one of them")
+        text.wrong(
+            at,
+            (
+                f"the host {host!r} already has a port or is a URL, but a separate port is given too: remove that "
+                "port, or give only the host name"
+            ),
+        )
     return f"[{host}]:{number[1]}" if ":" in host and not host.startswith("[") else f"{host}:{number[1]}"

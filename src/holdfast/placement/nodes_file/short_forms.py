@@ -8,7 +8,10 @@ NUMBER = re.compile(r"\d+(\.\d+)?")
 
 _HOST = r"(?:\[[^\]\s]+\]|[^:\s\[\]/]+)"
 _HOST_PORT = rf"(?:{_HOST}:\d{{4,5}}|(?=[^:]*[.\[]){_HOST}:\d{{2,3}})"
-"""A short port counts only after an address or a domain, since ``rack:12:3`` is a name."""
+"""Matches ``HOST:PORT``. A port of two or three digits is accepted only after an IP address or a dotted domain name.
+
+Otherwise a node name such as ``rack:12:3`` would be misread as ``HOST:PORT:WEIGHT``.
+"""
 
 _TWEMPROXY = re.compile(rf"({_HOST_PORT}|/[^:\s]+\.sock(?:et)?):({NUMBER.pattern})(?:\s+([^=\s]+))?")
 _MEMCACHED = re.compile(rf"({_HOST}:\d{{1,5}}|/\S+|\w[\w+]*://\S+)\s+({NUMBER.pattern})")
@@ -25,8 +28,8 @@ def split_weight(text: str) -> tuple[str, str | None]:
         return found[4] or found[1], found[2]
     if found := _MEMCACHED.fullmatch(text):
         return found[1], found[2]
-    # In a text with a URL, "=" does not introduce a weight. It is either part of the URL's query string, or
-    # follows a name, as in NAME=URL.
+    # Try the form NAME=WEIGHT, unless the text contains a URL. In that case, an "=" belongs to the URL's query
+    # string or to the form NAME=URL.
     if "://" not in text and (found := _EQUALS.fullmatch(text)):
         return found[1], found[2]
     return text, None

@@ -18,19 +18,23 @@ HEADER_LINES = 200
 SEPARATORS = (",", ";", "\t", "|")
 
 ONLY_COLUMN = ("name", "hostname")
-"""The headers of tables with one column. Words such as "server" are missing, since a node may be called so."""
+"""The words that are recognized as the header of a table with a single column of node names. Words such as "server" are
+left out on purpose, because they could be a real node's name.
+"""
 
 TOTALS = {"total", "totals", "grand total", "sum", "summe", "gesamt", "somme", "suma", "totale"}
-"""Names of the row below a table that has the sums of its columns."""
+"""Labels that mark a spreadsheet's row of totals, in several languages. Such a row must not be read as a node."""
 
 _RULE = re.compile(r"[\s|:+=-]*")
 """A line between the rows of a table, such as ``|---|---|``."""
 
 _OTHER_SEPARATOR = re.compile(r"""\w++([^\w\s"'.-])\S+""")
-"""A header such as ``name:weight``."""
+"""Matches a table header whose column separator is not in `SEPARATORS`, such as
+``name:weight``. Group 1 is the separator.
+"""
 
 _THOUSANDS = re.compile(r"[1-9]\d{0,2}[.,]\d{3}")
-"""A number that means another thing where the decimal sign is a comma than where it is a point."""
+"""Matches an ambiguous number such as ``1,500`` or ``1.500``. Depending on the locale, it means either 1500 or 1.5."""
 
 
 class Header(NamedTuple):
@@ -127,15 +131,20 @@ def _check_row(text: NamedText, at: int, record: dict[str, object], separator: s
         if _THOUSANDS.fullmatch(cell) and ("," in cell or separator != ","):
             text.wrong(
                 at,
-                f"the weight {cell} may be {cell[:-4]}{cell[-3:]} or have decimals: write it without {cell[-4]}",
+                (
+                    f"the weight {cell} is ambiguous, because '{cell[-4]}' could mark thousands or decimals: "
+                    f"write {cell[:-4]}{cell[-3:]}, or use more or fewer decimal places"
+                ),
             )
         if re.fullmatch(r"\d+,\d+", cell):
             record[name] = cell.replace(",", ".")
 
 
 def _rows(text: NamedText, header: Header) -> Iterator[tuple[int, list[str]]]:
-    """Yield the position in ``text`` and the fields of each row of a CSV-like table, beginning with its header.
-    Comments and ruling lines are skipped.
+    """Yield ``(offset, fields)`` for each row of the CSV-like table in ``text``, starting with the header row.
+
+    ``header`` says where the table starts and what separates its columns. Comments and separator lines such as
+    ``|---|---|`` are skipped.
     """
     at = header.at
     lines = text.lines(at)

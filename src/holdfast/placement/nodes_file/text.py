@@ -12,10 +12,16 @@ from ...errors import Misuse
 from ...text_input import decode_text
 
 MAX_BYTES = 1 << 24
-"""The largest nodes file. With 100,000 nodes, a file has about 5 MB."""
+"""The size limit, in bytes, for a file that lists servers. For comparison, a list of
+100,000 servers takes about 5 MB.
+"""
 
 Position = int | None | Callable[[], int | None]
-"""The index of a mistake in a text, or a function that searches it, which takes long in a large file."""
+"""The offset in a file that an error message should point to, or None if it is unknown.
+
+It can also be a function that finds the offset. Searching a large file is slow, so the function is called
+only if there is an error.
+"""
 
 _CONTENTS = re.compile(r"\S.*")
 _COMMENT = re.compile(r"(?<!\S)#.*")
@@ -25,7 +31,7 @@ _NO_TEXT = {
     b"\xd0\xcf\x11\xe0": "this is an Excel workbook: save the sheet as CSV",
     b"\x1f\x8b": "this file is compressed: unpack it first, for example with gunzip",
 }
-"""Why a file that begins with these bytes has no text."""
+"""Error messages for common binary file formats, keyed by the bytes with which such a file begins."""
 
 _FENCE = re.compile(r"\s*```\w*\n(.*)\n```\s*", re.DOTALL)
 
@@ -115,7 +121,7 @@ class NamedText:
 
 
 def read_text(path: str) -> NamedText:
-    """Return the text of a file, whose lines end with ``\\n``. Raises `Misuse` if it cannot be read."""
+    """Read a text file, and convert its line endings to ``\\n``. Raises `Misuse` if the file cannot be read."""
     try:
         with open(path, "rb") as file:
             data = file.read(MAX_BYTES + 1)

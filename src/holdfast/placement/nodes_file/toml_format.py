@@ -10,7 +10,9 @@ from .limits import TOO_DEEP, describe_excess
 from .text import NamedText
 
 MAX_KEY_PARTS = 512
-"""The most parts of a dotted key in TOML. Any name with as many dots would be too long as well."""
+"""The maximum number of parts in a dotted TOML key, such as ``a.b.c``. This limit rejects no valid node name, since a
+name has at most 512 bytes.
+"""
 
 _PART = r"""(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')"""
 KEY = rf"{_PART}(?:[ \t]*+\.[ \t]*+{_PART})*+"

@@ -35,7 +35,7 @@ from .running import RunningStore
 from .state import DEFAULTS
 
 FILL_S = 3600.0
-"""How long `StoreAdmin.repair` goes on filling nodes that lost their data."""
+"""The time limit, in seconds, for `StoreAdmin.repair` to copy data back onto servers that have lost theirs."""
 
 _OPTIONS = replace(DEFAULTS, keep=False)
 
@@ -46,7 +46,9 @@ class PlannedChange(NamedTuple):
     before: StoreMap
     after: Servers
     plan: Plan
-    """Which partitions of the store would move. The plan counts each of them as one key."""
+    """Which partitions of the store would move, and between which servers. The store moves whole partitions, so the
+    "keys" in this plan are partition numbers.
+    """
 
     def __str__(self) -> str:
         return in_words(placement_of(self.before.nodes), placement_of(self.after), self.plan)
@@ -55,8 +57,8 @@ class PlannedChange(NamedTuple):
 class StoreAdmin:
     """The administration of a store: its creation, its status, repairs, and changes of its servers."""
 
-    # Pass either `client`, through which the store's list of nodes is loaded, or `map`, a fixed list of nodes. An
-    # instance must be used by only one thread at a time.
+    # Pass either `map` or `client`. `map` is a fixed list of the store's servers. `client` is a connection to the lock
+    # backend on which that list is saved. An instance must be used by only one thread at a time.
 
     def __init__(self, client: Client | None, name: str, *, map: StoreMap | None = None) -> None:
         self._client, self._name, self._map = client, name, map
@@ -75,15 +77,18 @@ class StoreAdmin:
         partitions: int = PARTITIONS,
         adopt: bool = False,
     ) -> StoreAdmin:
-        """Create a key-value store on the servers ``nodes``. Its list of servers is saved on the backend that
+        """Create a key-value store on the servers ``nodes``. The list of servers is saved on the backend that
         ``client`` is connected to.
 
         All servers must answer, and none may belong to another store. If the creation fails, you can try again, with
         the same servers or with others.
 
-        Pass ``adopt=True`` to register an existing store instead, and keep its data. Use this to replace a lost list of
-        servers, to move the list to another backend, or to stop hard-coding it in programs. The names of the servers
-        and all numbers, such as ``replicas`` and ``partitions``, must be the same as before.
+        Pass ``adopt=True`` to register an existing store instead, and keep its data. The server names and the settings,
+        such as ``replicas`` and ``partitions``, must be the same as before. This is useful if the list of servers:
+
+        - was lost,
+        - should move to another backend, or
+        - has been hard-coded in programs until now.
         """
         map = StoreMap(name, secrets.token_hex(8), servers_of(nodes), replicas, write, read, partitions)
         admin = cls(client, name)
@@ -97,9 +102,9 @@ class StoreAdmin:
                 drive(cell.write(replace(map, store=cell.store or map.store, epoch=BEGUN)))
             elif replace(cell.map, store=map.store) != map:
                 raise Misuse(
-                    f"there is another store {name!r} on this backend already, with different nodes or "
-                    "settings; to change its nodes, use `holdfast store apply`; to change their URLs, use "
-                    "`holdfast store set-url`"
+                    f"a store named {name!r} already exists on this backend, with different nodes or "
+                    "settings: use `holdfast store apply` to change its nodes, or `holdfast store set-url` "
+                    "to change their URLs"
                 )
             with admin._connect(cell.map) as access:
                 maintainer = StoreMaintainer(access)
@@ -192,11 +197,12 @@ class StoreAdmin:
 
     @hide_variables
     def set_urls(self, urls: Mapping[str, str]) -> StoreMap:
-        """Change the URLs of some of the store's servers. ``urls`` maps the names of servers to their new URLs.
+        """Change the URLs of some of the store's servers, and return the store's new configuration. ``urls`` maps the
+        names of servers to their new URLs.
 
-        Use this if a server got a new address, DNS name or password. The servers keep their data, and clients
-        follow the change. Clients with a hard-coded list of servers are the exception: give them the ``nodes``
-        of the returned `StoreMap`.
+        Use this if a server got a new address, DNS name or password. The servers keep their data, and clients follow
+        the change. If a client has a hard-coded list of servers, you must update that list yourself. The new list is in
+        the result's attribute ``nodes``.
 
         Raise `Unavailable` if a server does not answer at its new URL. Raise `Misuse` if the server found there does
         not have the expected data.

@@ -28,13 +28,14 @@ from .running import RunningStore
 
 
 async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
-    """Complete a configuration that the user has supplied for an existing store.
+    """Return a copy of ``map``, the configuration of an existing key-value store, with the store's ID
+    and version number filled in.
 
-    Return a copy of the configuration ``map``, with the store's ID and the configuration's version
-    number read from the nodes.
+    The user who supplies ``map`` does not know these two values, so they are read from the store's servers.
+
+    Raise `Misuse` if the servers belong to different stores, or if a server holds keys that ``map`` does not assign to
+    it. Raise `Unavailable` if too few servers answer.
     """
-    # This function raises `Misuse` if the nodes belong to different stores, or if a node holds keys that `map` does not
-    # assign to it. It raises `Unavailable` if too few nodes answer.
     replies, silent = await access.execute(probe_all(map, settings=False))
     if len(silent) >= map.write:
         raise Unavailable("; ".join(str(error) for error in silent.values()))
@@ -42,8 +43,8 @@ async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
     stores = Counter(marker.store for marker in markers.values())
     if not stores:
         raise Misuse(
-            "there is nothing to adopt: --adopt reuses the data of an existing store, but none of the given "
-            f"nodes has data of the store {map.name!r}; to create a new store, leave out --adopt"
+            f"there is nothing to adopt, because the store {map.name!r} does not exist on the given nodes: to "
+            "create a new store, leave out --adopt"
         )
     if len(stores) > 1:
         raise Misuse(
@@ -54,16 +55,15 @@ async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
     found = replace(map, store=next(iter(stores)), epoch=epoch, in_cell=True)
     if replace(found, in_cell=False).is_static and found.store != _static_id(map):
         raise Misuse(
-            "cannot adopt this store with these settings, because it was created with different ones: give "
-            "the same node names, weights, zones, quorum sizes and numbers of replicas and partitions as in "
-            "the code that created it (if that code calls ShardedStore.cache, try --replicas 2 --write 1 "
-            "--read 1)"
+            "the existing store was created with different settings: give the same node names, weights, "
+            "zones, replicas, quorum sizes and partitions as in the code that created it; for "
+            "ShardedStore.cache, try --replicas 2 --write 1 --read 1"
         )
     for name, marker in markers.items():
         if not marker.belongs_to(name):
             raise Misuse(
-                f"the server now given as node {name} had another name when this store was last used: give "
-                "each node the name that it had then"
+                f"the server that you named {name} had another name in the existing store: give each node its "
+                "original name"
             )
     for name in markers:
         await _check_records(access, found, name)
@@ -91,7 +91,6 @@ async def _check_records(access: RunningStore, map: StoreMap, name: str) -> None
             )
         if not any(name in names for names in map.sets(key.partition)):
             raise Misuse(
-                f"the given settings do not match the store's existing data: the node {name} has keys that "
-                "would belong to other nodes; specify the same nodes, weights, zones and number of replicas "
-                "as the store had before"
+                f"with the given settings, some keys now on the node {name} would belong to other nodes: "
+                "specify the same nodes, weights, zones and number of replicas as the store had before"
             )

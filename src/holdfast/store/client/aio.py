@@ -38,20 +38,19 @@ class ShardedStore(AsyncStoreBase):
     For a fixed set of servers, pass a list of URLs as ``nodes``, or a dict that maps names to URLs or `Server` objects.
     A URL names a Redis or Valkey server, or a file as ``sqlite:///…``.
 
-    For a set of servers that can change, first save the list on a lock backend with ``holdfast store create``. Then
-    connect to that backend with `aio.connect`, and pass the client as ``nodes``. The store reads the saved list,
-    and follows changes to it.
+    If the set of servers can change, save their list in a central place with ``holdfast store create``. That place is a
+    backend that holdfast can use for locks, such as etcd. Connect to it with `aio.connect`, and pass the client as
+    ``nodes``. The store reads the saved list, and follows changes to it.
 
-    - ``replicas``: the number of nodes that keep each key (default 3).
+    - ``replicas``: the number of nodes that store each key (default 3).
     - ``write``, ``read``: how many of these nodes a write waits for, and how many a read asks (default 2 each). No read
       returns an old value if ``read + write > replicas``.
     - ``within_s``: the timeout for a whole operation, in seconds (default 2).
     - ``try_s``: the timeout for a single node's reply, in seconds.
-    - ``spread``: read each key from its fastest replicas. By default, a key is always read from the same ones. Use this
-      for keys that are read very often.
+    - ``spread``: read each key from its fastest replicas, which helps with keys that are read very often. By default, a
+      key is always read from the same replicas.
     - ``max_ejected``: the largest fraction of nodes that may be avoided at a time for not answering (default 0.5).
-    - ``keep``: whether this process helps with the store's upkeep, by repairing nodes that
-      missed writes (default True).
+    - ``keep``: whether this process helps to maintain the store, by repairing nodes that missed writes (default True).
     - ``local``: how many values to cache in this process after reading them (default 0). Redis reports each
       write a moment after it happens, and the cached value is then dropped. No value is cached longer than
       ``local_s`` seconds (default 10).
@@ -108,7 +107,7 @@ class ShardedStore(AsyncStoreBase):
         Each value is kept on two servers. An operation needs a reply from only one of the two, so it takes a single
         round trip. A read may return an old value for a moment, and a value can be lost when a server dies.
 
-        Other keyword arguments are passed on to `ShardedStore`.
+        ``nodes`` lists the servers, usually as URLs. ``**options`` are passed on to `ShardedStore`.
         """
         servers = servers_of(nodes)
         return cls(servers, name=name, replicas=min(2, max(1, len(servers))), write=1, read=1, **options)
@@ -121,9 +120,10 @@ class ShardedStore(AsyncStoreBase):
     async def get(self, key: Key, *, token: int | HasToken | None = None) -> bytes | None:
         """Return the value of ``key``, or None if there is none.
 
-        To fence off earlier holders of a lock, pass your lease or its fencing token as ``token=``. The store records
-        the token for this key, and from then on refuses writes with an older one. Raises `StaleToken` if the key was
-        already read or written with a newer token.
+        If you read under a lock, pass your lease or its fencing token as ``token=``. Then no earlier holder of the lock
+        can change the value after your read: the store refuses writes to this key with an older token.
+
+        Raises `StaleToken` if the key was already read or written with a newer token.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
         return await _run(running, running.operations.get, key, token)
@@ -133,8 +133,8 @@ class ShardedStore(AsyncStoreBase):
 
         Use the version for a compare-and-set with `cas`.
 
-        To fence off earlier holders of a lock, pass your lease or its fencing token as ``token=``. The store records
-        the token for this key, and from then on refuses writes with an older one.
+        If you read under a lock, pass your lease or its fencing token as ``token=``. Then no earlier holder of the lock
+        can change the value after your read: the store refuses writes to this key with an older token.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
         return await _run(running, running.operations.entry, key, token)
@@ -170,8 +170,9 @@ class ShardedStore(AsyncStoreBase):
         await _run(running, running.operations.delete, key)
 
     async def delete_many(self, keys: Iterable[K]) -> None:
-        """Delete many keys, with far fewer requests than a `delete` for each. This is not atomic: after an error, only
-        some of the keys may be gone.
+        """Delete many keys, with far fewer requests than a `delete` for each.
+
+        This is not atomic. After an error, some keys may have been deleted while others still exist.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
         await _run(running, running.operations.delete_many, keys)
@@ -193,7 +194,7 @@ class ShardedStore(AsyncStoreBase):
     async def incr(self, key: Key, by: int = 1, *, ttl_s: float | None = None) -> int:
         """Atomically add ``by`` to the integer stored under ``key``, and return the new value.
 
-        A missing key starts from 0. Pass ``ttl_s=`` to make such a new key expire after that many seconds. An existing
+        If the key does not exist, it is created and starts from 0. ``ttl_s=`` sets its lifetime in seconds. An existing
         key keeps its expiry time. The number is stored as text, such as ``b"17"``.
 
         A store made by `ShardedStore.cache` has a weaker guarantee. For a few seconds after a server fails or comes
@@ -209,9 +210,11 @@ class ShardedStore(AsyncStoreBase):
     def scan(self, prefix: Key = b"") -> AsyncIterator[bytes]:
         """Return an iterator over the keys that begin with ``prefix``, in no particular order.
 
-        The keys are read page by page, so the store can be used during the scan. Only keys whose replicas disagree are
-        kept in memory. A key that is written or deleted during the scan may or may not be returned. If a server fails
-        during the scan, some keys may be returned twice.
+        The keys are read page by page, so the store can be used during the scan. A key that is written or deleted
+        during the scan may or may not be returned. If a server fails during the scan, some keys may be returned twice.
+
+        A scan normally needs little memory. To avoid duplicates, it has to remember only the keys
+        whose replicas are out of sync.
         """
         return self._scan(prefix_of(prefix))
 
@@ -269,11 +272,13 @@ class ShardedStore(AsyncStoreBase):
         ``items`` is the result of `export`, or any iterable of `StoredItem`. The values keep
         their exported expiry times.
 
-        By default, a restore never overwrites a value from an ordinary write, even one made while the restore runs. It
-        does overwrite values left by an earlier restore. So an interrupted restore can safely be run again.
+        By default, a restore never overwrites a value that an application has written, for example with `set`. That
+        includes writes made while the restore runs. It does overwrite values left by an earlier restore, so an
+        interrupted restore can safely be run again.
 
-        Pass ``replace=True`` to overwrite values from ordinary writes too. With ``revive=False``, keys that were
-        deleted within the last hour stay deleted. With ``dry_run=True``, nothing is written.
+        - ``replace=True``: also overwrite values that applications have written.
+        - ``revive=False``: do not bring back deleted keys. The store remembers a deletion for one hour.
+        - ``dry_run=True``: write nothing.
         """
         running = self._running.get(asyncio.get_running_loop()) or await self._open()
         return await bulk.async_restore(running, items, CopyRules(replace, revive, dry_run))
@@ -355,9 +360,11 @@ async def _run(running: AsyncRunningStore, operation: Callable[..., Operation[T]
 
 
 async def _run_update(running: AsyncRunningStore, operation: Callable[..., Operation[T]], key: Key, *args: Any) -> T:
-    """Run an operation that reads and then changes ``key``, and return its result.
+    """Run a read-modify-write ``operation`` on ``key``, and return its result. ``running`` holds the
+    connections to the store's servers.
 
-    Updates of the same key conflict and have to be retried. So the tasks of this process take turns.
+    Concurrent updates of one key would conflict and need retries. So asyncio tasks that update the same
+    key wait for each other here.
     """
     if running.time.is_doubtful:
         await running.time.ask(running)

@@ -146,9 +146,10 @@ class AsyncRunningStore(StoreClientState):
         await self.link.close()
 
     def forget(self) -> None:
-        """Cancel the background tasks after the user's store was garbage-collected without being closed.
+        """Cancel this object's background tasks. This is called when a `ShardedStore` is garbage-collected
+        without having been closed.
 
-        This can be called in any thread.
+        It can be called from any thread.
         """
         self._maintainer.closing = True
         if not self._loop.is_closed():

@@ -22,16 +22,20 @@ from .scan import PAGE, KeyPage, KeyScan, ScanContext, ask
 T = TypeVar("T")
 
 STEP_S = 10.0
-"""How long one step may take."""
+"""The timeout, in seconds, for reading or writing one batch of keys in a bulk operation, such as an export."""
 
 TRIES, PAUSE_S = 10, 0.5
-"""How often a step is tried that fails because too few nodes answer, and the pause after the first try."""
+"""How many times to try writing a batch of keys if too few servers answer, and the pause in seconds after the first
+try. The pause grows by that much with each try.
+"""
 
 BATCH, BATCH_BYTES = 500, 1 << 20
 """How many values, and about how many bytes, are written at a time."""
 
 LATEST_MS = 2**52
-"""Later times of expiry are cut to this one, in about 140,000 years, since Redis scripts calculate with doubles."""
+"""The latest expiry time that is stored, in milliseconds since 1970. Later times are reduced to this value, because
+Redis scripts calculate with doubles. It lies about 140,000 years in the future.
+"""
 
 
 class StoredItem(NamedTuple):
@@ -261,8 +265,8 @@ async def delete_copies(
     Only keys that start with ``prefix`` are considered. The function ``gone`` takes a batch of keys and returns
     those that have disappeared.
     """
-    # Scan only the keys whose current value came from an import. A key that an application has written to the store
-    # since then must not be deleted. With `dry`, keys are only counted.
+    # Scan only the keys whose current value was copied from the Redis server. If an application has overwritten a key
+    # in the store since then, the key must stay. With `dry`, keys are counted but not deleted.
     scan, count = KeyScan(store, prefix, copied=True), 0
     while not scan.done:
         page = await next_page(store, scan)

@@ -24,14 +24,14 @@ def judge(status: StoreStatus) -> list[Finding]:
 def _eviction(status: StoreStatus) -> list[Finding]:
     wrong = [node for node in status.nodes if node.evicts and node.trouble]
     if not wrong:
-        return [fine(EVICTION, "no node deletes what the store has to keep")]
+        return [fine(EVICTION, "no node evicts data that the store needs")]
     policies = ", ".join(sorted({node.evicts for node in wrong}))
     if status.map.strict:
         what = f"nodes delete values when their memory is full (maxmemory-policy {policies})"
-        why = "acknowledged values are lost, and nobody is told"
+        why = "evicted values are lost without any error, although their writes were acknowledged"
         return [_of(wrong, unsafe(EVICTION, what, why, "set maxmemory-policy noeviction"))]
-    what = f"nodes may delete their own state when their memory is full (maxmemory-policy {policies})"
-    why = "such a node counts as empty until the others have filled it again"
+    what = f"nodes may evict the store's own metadata when their memory is full (maxmemory-policy {policies})"
+    why = "a node without its metadata is treated as empty until its data has been copied back from other nodes"
     return [_of(wrong, risky(EVICTION, what, why, "set maxmemory-policy allkeys-lru or allkeys-lfu"))]
 
 
@@ -39,13 +39,16 @@ def _nodes(status: StoreStatus) -> list[Finding]:
     found: list[Finding] = []
     lost = [node for node in status.nodes if node.name in status.lost]
     if lost:
-        what = "nodes were restarted or lost their data, and too few others have all data to fill them"
-        fix = f"start the other nodes, or go on with what is left: {status.map.command('repair', '--accept-loss')}"
+        what = "nodes were restarted or lost their data, and too few up-to-date nodes are available to restore it"
+        fix = (
+            "start the other nodes, or accept that acknowledged writes may be lost: "
+            f"{status.map.command('repair', '--accept-loss')}"
+        )
         found.append(_of(lost, unsafe(NODES, what, "their keys are unavailable", fix)))
     bad = [node for node in status.nodes if node not in lost and (node.state != "serving" or _refuses(node))]
     if bad:
         states = "; ".join(sorted({node.trouble or node.state for node in bad}))
-        why = "fewer nodes are left that may fail"
+        why = "the store can now tolerate fewer further node failures"
         fix = f"see {status.map.command('status')}"
         found.append(
             _of(bad, risky(NODES, f"{len(bad)} of {len(status.nodes)} nodes do not serve: {states}", why, fix))
@@ -60,14 +63,19 @@ def _refuses(node: NodeStatus) -> bool:
 def _persistence(status: StoreStatus) -> list[Finding]:
     forgetful = [node for node in status.nodes if node.synced is False]
     if not forgetful or not status.map.strict:
-        return [fine(PERSISTENCE, "a restart loses nothing that the store has to keep")]
+        return [fine(PERSISTENCE, "restarting a node loses no data that must be durable")]
     finding = note(
         PERSISTENCE,
-        "nodes do not sync each write to their disks",
-        f"after a restart, other nodes have to fill them. If {status.map.write} nodes restart at the same time, the "
-        "store is unavailable until you accept the loss of the last writes",
-        f"restart one node at a time, and run {status.map.command('wait')} after each; or set appendonly yes and "
-        "appendfsync always",
+        "nodes do not sync each write to disk",
+        (
+            f"a restarted node has to copy its data back from other nodes. If {status.map.write} nodes restart at "
+            "the same time, the store is unavailable until you accept the loss of the last writes with `holdfast "
+            "store repair --accept-loss`"
+        ),
+        (
+            f"restart one node at a time, and run {status.map.command('wait')} after each; or set appendonly yes "
+            "and appendfsync always in Redis"
+        ),
     )
     return [_of(forgetful, finding)]
 

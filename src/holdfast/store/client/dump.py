@@ -64,8 +64,8 @@ def from_lines(lines: Iterable[bytes]) -> Iterator[StoredItem]:
     if total != count:
         raise Misuse(
             f"the export was cut off, or changed: it has {count} keys, but its last line, which states the "
-            f"number of keys, {'is missing' if total is None else f'says {total}'}; this showed only after "
-            f"all {count} keys were read, so some may have been imported already"
+            f"number of keys, {'is missing' if total is None else f'says {total}'}; some of the {count} keys "
+            "may have been imported already"
         )
 
 

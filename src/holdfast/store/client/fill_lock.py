@@ -4,9 +4,9 @@ The lock only avoids duplicate work, so callers can safely go on without it. The
 server is down. Only the first caller waits for the server to time out. After that, one caller makes a quick
 attempt every `RETRY_S` seconds.
 
-While one process computes the value, the others wait for it, up to their own timeout. If it fails, the next one gets
-the lock. Callers that are still waiting a few seconds later go on without the lock. Otherwise they might all queue up
-just to fail one after the other.
+While one process computes the value, the others wait for it, up to their own timeout. If the computation fails, the
+next waiting process gets the lock. The remaining processes notice that within a few seconds, and go on without the
+lock. Otherwise they might all queue up just to fail one after the other.
 """
 
 from __future__ import annotations
@@ -31,18 +31,20 @@ if TYPE_CHECKING:
     from ...sync.lease import Lease
 
 REACH_S = 1.0
-"""How long the first caller waits for an engine that does not answer."""
+"""How many seconds to wait for the lock server to answer. If it does not, the caller computes the missing cache value
+without a lock. Other callers then skip the lock for `RETRY_S` seconds.
+"""
 
 RETRY_S = 10.0
 
 _retry_at: weakref.WeakKeyDictionary[Client | AsyncClient, float] = weakref.WeakKeyDictionary()
-"""The clients whose engine did not answer, and when to try each again."""
+"""Maps each client whose lock server did not answer to the monotonic time at which to try that server again."""
 
 
 def _first_wait_s(client: Client | AsyncClient, wait_s: float) -> float | None:
-    """Return the timeout in seconds for a first attempt to take the lock under which a missing value is computed.
+    """Return the timeout, in seconds, for the first attempt to take a lock before computing a missing cache value.
 
-    Normally this is `REACH_S`, or ``wait_s`` if that is less.
+    Normally this is a short, fixed time for reaching the lock server (`REACH_S`), or ``wait_s`` if that is less.
 
     While the lock server is known to be down, return None: the caller should go on without the lock. But once every
     `RETRY_S` seconds, return 0, so that one caller checks whether the server is back.
@@ -73,15 +75,16 @@ class _Wait:
         self.timeout_s = first_wait_s
 
     def goes_on(self, queue: Snapshot) -> bool:
-        """Return True to keep waiting for another process to compute a missing value, or False to compute it here.
+        """Return True to keep waiting for another process to compute a missing cache value,
+        or False to compute it here.
 
-        That process holds a lock while it computes. Call this after each attempt to acquire the lock has timed out.
+        That process holds a lock while it computes. Call this method whenever an attempt to acquire the lock times out.
         ``queue`` is a current snapshot of the lock's holders and waiters.
         """
         now = monotonic()
         if now < self._began + self.timeout_s / 2:
-            # The attempt gave up long before its timeout. `acquire` does that only when it sees that the caller already
-            # holds the lock, so further waiting would deadlock.
+            # `acquire` fails at once if the caller already holds the lock. Nothing else makes it give up this early.
+            # Waiting any longer would therefore deadlock.
             return False
         holder = max((claim.token for claim in queue.admitted), default=self._holder)
         if now >= self._until or self._holder not in (None, holder):

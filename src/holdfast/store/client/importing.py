@@ -13,10 +13,12 @@ from .bulk import Restored, added, delete_copies
 from .redis_source import OWN, RedisSource
 
 MOST_ROUNDS = 4
-"""How often all keys are read at most, if programs go on changing them."""
+"""The maximum number of passes that an import makes over a Redis server's keys. Without a limit, it would never finish
+while applications keep changing them.
+"""
 
 NAMED = 3
-"""How many of the keys that were left out for one reason are named."""
+"""How many example keys an import's report shows for each reason why keys were skipped."""
 
 
 class ImportProgress(NamedTuple):
@@ -30,8 +32,9 @@ class ImportProgress(NamedTuple):
 class ImportReport(NamedTuple):
     """The result of importing a Redis server's keys into a store.
 
-    An import goes through all keys more than once. ``first`` has the counts of the first pass. ``last`` has those of
-    the final pass, which checks the copies: ``last.written`` counts the values that had changed and were copied again.
+    An import makes several passes over all keys, because they may change while it runs. ``first`` has the
+    counts of the first pass, and ``last`` those of the final pass. If ``last.written`` is not 0, values were
+    still changing at the end.
 
     ``left_out`` describes the keys that were not copied. It maps each reason to the number of
     such keys and a few examples.

@@ -27,8 +27,8 @@ class StoreBase(pickling.OneInProcess):
     connections to the store's servers.
     """
 
-    # All threads of the process share the connections. `map` describes the store's servers. If it is None, that
-    # description is loaded from the lock server that `client` is connected to.
+    # All threads of the process share the connections. `map` is a fixed list of the store's servers. It is None if the
+    # list can change: the current list is then loaded from the central backend that `client` is connected to.
 
     def __init__(self, name: str, map: StoreMap | None, client: Client | None, options: StoreOptions) -> None:
         self._name, self._map, self._client, self._options = name, map, client, options

@@ -13,8 +13,11 @@ from ..maintenance.access import StoreAccess
 from ..maintenance.probing import probe
 
 TOLERANCE_S = 0.5
-"""How much the clock of this client may differ from those of the nodes before it is corrected. The time of a reply
-cannot be told exactly, so the clocks of well-kept machines are better than any correction."""
+"""The largest difference, in seconds, between this client's clock and the servers' clocks that is left uncorrected.
+
+Network delay makes any measurement of the difference imprecise. Correcting a small difference could therefore make a
+well-synchronized clock worse.
+"""
 
 
 class NodeTime:

@@ -54,7 +54,7 @@ async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -
         former, present = before.get(name), access.servers.identities.get(name)
         if former is not None and (present is None or former.run_id != present.run_id):
             raise Misuse(
-                f"the node {name} is getting a new server, but its old server still runs at "
+                f"cannot change the URL of the node {name}, because its old server still runs at "
                 f"{':'.join(address(map.servers[name].url))}: stop it first, or clients may keep writing to "
                 "it, and the new server would miss those writes"
             )
@@ -63,18 +63,19 @@ async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -
 
 
 async def adopt_servers(access: RunningStore, map: StoreMap, checked: Mapping[str, CheckedServer]) -> None:
-    """Tell all servers of a store that some of their URLs have changed. Mark those that may
-    have missed writes for repair.
+    """Tell all servers of a store that some of their URLs have changed. If a moved server may have missed writes,
+    mark it as needing repair.
 
-    ``access`` holds the connections, and ``map`` is the updated list of servers. ``checked`` is the result of
-    `check_servers`: for each new URL, whether the server there has moved or restarted.
+    ``access`` holds the connections, and ``map`` is the updated list of servers. ``checked`` is the
+    result of `check_servers`. For each server with a new URL, it says whether the address has changed and
+    whether the server was restarted.
     """
     access.use_map(map)
-    # Every write carries the version number of the server list. Send each server an empty write, so that it can tell
-    # other clients that the list has changed.
+    # An empty write is enough to tell each server the new version number of the server list. The servers remember that
+    # number, and report it to clients that still use the old list.
     await access.execute(send_all({name: [WriteRecords(map.origin, [])] for name in map.servers}))
-    # A server at a new address may have been copied there while clients were still writing to the original. It could
-    # lack those writes, so mark it as needing repair.
+    # The data may have been copied to the new address while clients were still writing to the old server. The copy
+    # could lack those writes, so mark the new server as needing repair.
     for name, server in checked.items():
         if server.moved and not server.restarted and server.marker.state == SERVING:
             await fall_behind(access, map, name, server.marker.incarnation)
@@ -110,7 +111,7 @@ def _marker_of(map: StoreMap, name: str, server: Server, reply: ProbeReply) -> N
     if not reply.marker:
         replace = f"{map.command('apply')} --add URL --remove {name}"
         raise Misuse(
-            f"the server at {where} has no data of the node {name}: move them there first"
+            f"the server at {where} has no data for the node {name}: copy the node's data to that server first"
             + ("" if map.is_static else f", or replace the node by an empty one ({replace})")
         )
     marker = unpack(reply.marker)

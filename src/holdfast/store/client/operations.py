@@ -22,14 +22,18 @@ from ..transport.node_health import NodeHealth
 T = TypeVar("T")
 
 MOST_AT_ONCE = 1000
-"""The most keys that are read or written in one round."""
+"""The maximum number of keys in one batch. Operations such as `get_many` and `set_many` split larger
+inputs into several batches.
+"""
 
 MOST_BYTES_AT_ONCE = 4 * 1024 * 1024
-"""About how many bytes are written in one round. A Redis server handles one request at a time, and others wait."""
+"""The approximate size limit, in bytes, for one batch of writes. Redis handles one request at a time, so a larger batch
+would delay other clients.
+"""
 
 
 KeepTtl = Literal["keep"]
-"""Stands for the time at which the present value expires."""
+"""The type of the special argument ``ttl_s="keep"``. It makes a write keep the key's current expiry time."""
 
 
 class Version(NamedTuple):
@@ -94,7 +98,9 @@ class StoreOperations:
         return self._registers.get_fenced(data, validation.token_of(token), until)
 
     def get_many(self, until: float, keys: Iterable[K]) -> Operation[dict[K, bytes]]:
-        """Return the values of these keys as a dict. Keys without a value are left out."""
+        """Return the values of ``keys`` as a dict. Keys without a value are left out. ``until``
+        is the operation's deadline.
+        """
         found: dict[K, bytes] = {}
         for batch in _key_batches(validation.keys_of(keys)):
             missed = batch
@@ -125,7 +131,10 @@ class StoreOperations:
         return self._registers.set(WriteItem(validation.key_of(key), None), until)
 
     def set_many(self, until: float, values: Mapping[K, bytes], ttl_s: float | None) -> Operation[None]:
-        """Write the values of several keys. If that fails, some of the values may have been written."""
+        """Write the values of several keys. ``until`` is the operation's deadline.
+
+        If the operation fails, some of the values may have been written.
+        """
         items = {
             item.key: item
             for item in (self._item(key, value, ttl_s) for key, value in validation.values_of(values).items())
@@ -239,7 +248,8 @@ class CachedOperations(StoreOperations):
         """Return the value of ``key``, from this process's local cache if possible, and
         otherwise from the store's nodes.
 
-        ``until`` is the operation's deadline, and ``token`` is an optional fencing token.
+        ``until`` is the operation's deadline. If a fencing ``token`` is given, the nodes record it, and refuse later
+        writes to the key with an older token.
         """
         # A read with a fencing token bypasses the cache, and always goes to the store's nodes.
         if token is not None:
@@ -287,7 +297,7 @@ class CachedOperations(StoreOperations):
         return self._then_drop((key,), super().set(until, key, value, ttl_s))
 
     def delete(self, until: float, key: Key) -> Operation[WriteStamp]:
-        """Delete a key, whether or not it has a value."""
+        """Delete ``key``. It is not an error if the key does not exist. ``until`` is the operation's deadline."""
         return self._then_drop((key,), super().delete(until, key))
 
     def set_many(self, until: float, values: Mapping[K, bytes], ttl_s: float | None) -> Operation[None]:

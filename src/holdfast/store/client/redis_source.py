@@ -21,14 +21,16 @@ from ..node.packing import literal_pattern
 from .bulk import StoredItem
 
 PAGE = 500
-"""About how many keys are listed at a time."""
+"""The approximate number of keys to fetch from the source Redis server in one request."""
 
 TIMEOUT_S, TRIES, PAUSE_S = 10.0, 5, 0.1
-"""How long the server may take to answer, how often a request is tried, and the pause after the first try."""
+"""The timeout for a request to Redis, the number of tries, and the pause after the first try. Times are in seconds. The
+pause grows by that much with each try.
+"""
 
 
 OWN = "of holdfast itself"
-"""Describes keys of locks and stores, which are not copied."""
+"""The reason that an import from Redis reports when it skips holdfast's own internal keys, such as those of locks."""
 
 
 class SourcePage(NamedTuple):
@@ -97,7 +99,10 @@ class RedisSource:
             if int(number) != int(self._target.options.get("db", 0))
         ]
         if "cluster_enabled:1" in info:
-            places.append("the other primaries of this Redis Cluster; import from each of them, without --delete")
+            places.append(
+                "the keys on the other primaries of this Redis Cluster; import from each of them, without "
+                "--delete, which would delete the keys imported from the rest"
+            )
         return places
 
     def close(self) -> None:

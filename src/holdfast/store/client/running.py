@@ -48,8 +48,8 @@ class RunningStore(StoreClientState):
         checks: bool = True,
     ) -> None:
         """Connect to the servers of a store."""
-        # `founds` allows this client to found a new store, that is, to initialize one on empty servers. If `checks` is
-        # false, the client skips its startup health check of the servers, and so changes nothing on them.
+        # If `founds` is true, this client may initialize a new store on empty servers. If `checks` is true, it checks
+        # the servers at startup, and may write to them to fix small problems.
         super().__init__(map, options, asynchronous=False)
         self.link = StoreLink(self.servers, self._newer_map)
         self.flights = SingleFlight()
@@ -71,8 +71,8 @@ class RunningStore(StoreClientState):
             self._start_thread("map", lambda: self._follow_map(watch))
 
     def _check_nodes(self) -> None:
-        """Probe all servers of the key-value store when this client connects. Also do quick maintenance, such as
-        marking servers that have missed writes.
+        """Probe all servers of the key-value store when this client connects. Also make quick fixes, such as flagging a
+        server for repair if it has missed writes.
         """
         # Raises `Misuse` if the servers cannot be used for this store, for example because they belong to another one.
         try:

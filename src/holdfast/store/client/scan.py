@@ -30,7 +30,9 @@ from ..maintenance.sending import NoAnswer, checked, send_all
 from ..transport.node_health import NodeHealth
 
 PAGE = 500
-"""About how many keys of a node are read at a time. A Redis server is busy with so many for about a millisecond."""
+"""The approximate number of keys that a scan reads from a server in one request. Redis needs about a
+millisecond for such a page.
+"""
 
 
 class KeyPage(NamedTuple):
@@ -112,9 +114,12 @@ class KeyScan:
         """Return which keys to report from ``found``, a page of records that a scan has read from one server. Deleted
         and expired keys are left out.
 
-        ``later`` has the same keys' records on the servers that the scan will visit next. If they all have the same
-        version, the key is skipped here, because the last of those servers will report it. If the versions differ, the
-        newest one counts, and the key is not considered again.
+        Each key has replicas on several servers, but should be reported only once. ``later`` has each key's records on
+        the servers that the scan has yet to visit.
+
+        - If those records all have the same version as in ``found``, skip the key. The last of
+          those servers will report it.
+        - Otherwise, report the key now if its newest record has a value. The later servers will skip it.
         """
         now_ms, keys = self._context.now_ms(), list[RecordKey]()
         for key, head in found.items():
@@ -188,8 +193,8 @@ class KeyScan:
         return page  # type: ignore[no-any-return]
 
     def _found_later(self, found: Mapping[RecordKey, Record]) -> Operation[dict[RecordKey, list[Record]]]:
-        """Look up the keys in ``found`` on the servers that this scan has yet to visit. The scan needs this to
-        report each key only once.
+        """Look up the keys in ``found`` on the servers that this scan has yet to visit. If a later server has the same
+        version of a key, the scan reports the key only there.
 
         Return a dict that maps each key to its records on those servers. The records have metadata only, and no values.
         """

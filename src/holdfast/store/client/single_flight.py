@@ -19,8 +19,12 @@ L = TypeVar("L")
 
 
 RECHECK_S = 10.0
-"""How often a caller that waits looks whether another one has failed to compute the value. Then it waits no more, so
-that many callers do not fail one after the other."""
+"""While one caller computes a missing cache value, others wait for it. At this interval, in seconds, they check
+whether a computation has failed.
+
+If so, they stop waiting and compute the value themselves. Otherwise they might each wait for their turn,
+only to fail in the same way.
+"""
 
 
 class _KeyLock(Generic[L]):
@@ -68,8 +72,9 @@ class SingleFlight:
 
     @contextlib.contextmanager
     def enter(self, key: Key, wait_s: float) -> Generator[None]:
-        """Return a context manager that lets only one thread at a time compute the missing value of ``key``. Other
-        threads wait to enter the ``with`` block.
+        """Return a context manager that lets only one thread at a time compute the value of ``key`` after a cache miss.
+
+        Other threads wait to enter the ``with`` block, for at most ``wait_s`` seconds.
         """
         # Wait for the key's lock, but compute the value without it after `wait_s` seconds. Also go ahead without it if
         # another thread's computation has raised an error, so that threads do not queue up just to fail in turn.
@@ -105,8 +110,8 @@ class AsyncSingleFlight:
         """Return an async context manager in which to compute the missing value of ``key``. Other tasks that enter it
         for the same key wait their turn, for at most ``wait_s`` seconds.
         """
-        # Wait for the key's lock, but compute the value without it after `wait_s` seconds. Also go ahead without it if
-        # another task's computation has raised an error, so that tasks do not queue up just to fail in turn.
+        # A task stops waiting for the key's lock after `wait_s` seconds, and computes the value anyway. It also stops
+        # waiting if another task's computation has failed. Otherwise tasks could queue up just to fail in turn.
         data = key_of(key)
         found = self._locks.checkout(data, asyncio.Lock)
         acquired, failures, until = False, found.failures, monotonic() + wait_s

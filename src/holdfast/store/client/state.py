@@ -129,8 +129,8 @@ class StoreClientState:
         """Raise `Misuse` if the store seems to be configured with the wrong servers. ``diagnosis`` is
         the result of probing them.
 
-        Two things must both be true. Some server is unsuitable, for example because it belongs to another store. And no
-        server is ready to serve this store's data.
+        The error is raised only if no server is ready to serve the store's data, and at least one is unsuitable. For
+        example, a server is unsuitable if it belongs to another store.
         """
         if diagnosis.unusable and not any(map(counts, diagnosis.markers.values())):
             names: dict[str, list[str]] = {}

@@ -15,31 +15,42 @@ from ...secret_url import hide_variables
 
 C = TypeVar("C", bound=type[Any])
 
-_LIFETIME = "the lifetime is ttl_s, in seconds from now"
+_LIFETIME = "to make a value expire, pass ttl_s=, in seconds from now"
 _ONLY_NEW = "cas(key, value, version=None) writes only if there is no value"
-_ONLY_PRESENT = "update(key, lambda found: found and value) writes only if there is a value"
-_NEW_LIFETIME = "update(key, lambda found: found, ttl_s=seconds) gives a value another lifetime"
+_ONLY_PRESENT = "to write only if the key exists, use update(key, lambda old: None if old is None else value)"
+_NEW_LIFETIME = "to change only the TTL and keep the value, use update(key, lambda old: old, ttl_s=seconds)"
 
 ARGUMENTS = {
     **dict.fromkeys(("ex", "exat", "expire", "expires", "expires_in", "expiry", "exptime", "px", "pxat"), _LIFETIME),
     **dict.fromkeys(("time", "timeout", "ttl"), _LIFETIME),
     "nx": _ONLY_NEW,
     "xx": _ONLY_PRESENT,
-    "keepttl": "update(key, lambda found: value) keeps the lifetime",
-    "default": "it returns None if there is no value",
+    "keepttl": "to write a value and keep the key's TTL, use update(key, lambda old: value)",
+    "default": "there is no default= argument: get() returns None if there is no value",
     **dict.fromkeys(("amount", "delta", "value"), "the number to add is by"),
-    **dict.fromkeys(("match", "pattern"), "it takes the beginning of the keys, prefix"),
+    **dict.fromkeys(
+        ("match", "pattern"), "patterns are not supported: pass prefix= to select the keys that begin with it"
+    ),
     "name": "the first argument is key",
 }
-"""For the names of arguments in other libraries: what to write here."""
+"""Hints for error messages, keyed by argument names that other libraries such as redis-py use. Each hint says what to
+write in holdfast instead.
+"""
 
 OPTIONS = {
-    **dict.fromkeys(("timeout", "socket_timeout", "connect_timeout"), "within_s says how long a call may take"),
+    **dict.fromkeys(
+        ("timeout", "socket_timeout", "connect_timeout"), "to limit how long a call may take, use within_s="
+    ),
     **dict.fromkeys(("ttl", "ttl_s", "expire"), "give the lifetime with each write: set(key, value, ttl_s=seconds)"),
-    **dict.fromkeys(("host", "port", "db", "password", "url"), "nodes is a list of URLs, as redis://host:6379/0"),
+    **dict.fromkeys(
+        ("host", "port", "db", "password", "url"),
+        "pass the servers as a list of URLs instead, such as nodes=['redis://host:6379/0']",
+    ),
     "decode_responses": "values are always bytes",
 }
-"""For the names of options of other libraries' clients: what to write here."""
+"""Hints for error messages, keyed by constructor options that other libraries such as redis-py use. Each hint says what
+to do with `ShardedStore` instead.
+"""
 
 METHODS = {
     "setex": "use set(key, value, ttl_s=seconds)",
@@ -51,7 +62,9 @@ METHODS = {
     **dict.fromkeys(("unlink", "delete_multi", "remove"), "use delete_many(keys)"),
     **dict.fromkeys(("exists", "has_key"), "use get(key) is not None"),
     **dict.fromkeys(("expire", "pexpire", "touch", "persist"), _NEW_LIFETIME),
-    **dict.fromkeys(("ttl", "pttl", "gets"), "entry(key) has the version of a value and when it expires"),
+    **dict.fromkeys(
+        ("ttl", "pttl", "gets"), "use entry(key), which returns the value with its version and expiry time"
+    ),
     **dict.fromkeys(("incrby", "decrby"), "use incr(key, by)"),
     **dict.fromkeys(("append", "prepend", "incrbyfloat"), "use update(key, change)"),
     **dict.fromkeys(("flushdb", "flushall", "flush_all"), "use clear()"),
@@ -59,7 +72,10 @@ METHODS = {
     "dbsize": "use count()",
     **dict.fromkeys(("items", "values"), "export() yields keys, values and lifetimes"),
     "get_or_set": "use get_or_fill(key, fill)",
-    "getset": "use get(key), then set(key, value); update(key, change) does both in one atomic step",
+    "getset": (
+        "to read and replace a value atomically, use update(key, change), where change is a function from the "
+        "old value to the new one"
+    ),
     "pipeline": "get_many(keys) and set_many(values) send one request to each node",
     "lock": "use holdfast.connect(URL).lock(name)",
     "close": "with asyncio, use aclose()",
@@ -67,10 +83,15 @@ METHODS = {
     **dict.fromkeys(("pop", "getdel"), "use get(key), then delete(key)"),
     **dict.fromkeys(
         ("hset", "hget", "hgetall", "hmset", "lpush", "rpush", "lrange", "sadd", "smembers", "zadd", "xadd"),
-        "a value is bytes: serialize the whole structure, and change it by update(key, change)",
+        (
+            "values can only be bytes, so serialize the whole structure; to modify it, use update(key, change), "
+            "where change is a function from the old bytes to the new ones"
+        ),
     ),
 }
-"""For the names of methods in other libraries: what to write here."""
+"""Hints for error messages, keyed by method names that other libraries such as redis-py use. Each hint says what to
+call on `ShardedStore` instead.
+"""
 
 _SYNTAX = {
     "__getitem__": ("store[key]", "get(key)"),
@@ -104,7 +125,7 @@ def explained(kind: C) -> C:
         elif inspect.isfunction(method) and not name.startswith("_"):
             setattr(kind, name, _explained(method))
     for name, (written, right) in _SYNTAX.items():
-        setattr(kind, name, _refusal(name, f"a store is no dict: instead of {written} use {right}"))
+        setattr(kind, name, _refusal(name, f"a store is not a dict: instead of {written} use {right}"))
     kind.__bool__ = _is_true
     kind.__getattr__ = _missing
     return kind

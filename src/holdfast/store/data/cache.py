@@ -1,11 +1,11 @@
 """A client-side cache for values read from the replicated key-value store. This module does no I/O.
 
-The cache relies on Redis to report which keys are written (client tracking in broadcasting mode). A write may
-reach only some of a key's replicas. So a value is cached only while enough replicas send reports that no
-acknowledged write can go unnoticed.
+Redis notifies the client whenever a key is written (client tracking in broadcasting mode). But a write may reach only
+some of the key's replicas. So a value is cached only while enough of them send notifications. Every acknowledged write
+must reach at least one that does.
 
-A cached value is therefore stale only until the report arrives. In case a connection dies unnoticed, each value is also
-dropped after a maximum age, ``most_s`` seconds.
+A cached value is therefore stale only until the notification arrives. In case a connection dies unnoticed, each value
+is also dropped after a maximum age, ``most_s`` seconds.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from .map import StoreMap
 from .record import Record
 
 CHANNEL = "__redis__:invalidate"
-"""The channel on which Redis reports written keys."""
+"""The pub/sub channel on which Redis tells clients that a key has changed."""
 
 
 class CachedValue(NamedTuple):
@@ -30,7 +30,7 @@ class CachedValue(NamedTuple):
 
     value: bytes
     until: float
-    """The monotonic time from which on the nodes are asked again, since the value may be outdated."""
+    """When this cached copy becomes too old to use, in seconds on the monotonic clock."""
     expires_ms: int
     """When the value itself expires, in milliseconds since 1970; 0 for never."""
 
@@ -66,8 +66,8 @@ class ValueCache:
 
         The ticket becomes invalid if the key is written meanwhile. That keeps `end_read` from caching a stale value.
         """
-        # Caching is safe only if the servers will tell this client about every later write to the key. Return None if
-        # too few of the key's replicas report their writes, or if the key is moving between servers.
+        # Caching is safe only if this client will be notified of every later write to the key. Return None if too few
+        # of the key's replicas send it notifications, or if the key is moving between servers.
         (names, *others) = map.sets(map.partition(key))
         if others or sum(name in self._reporting for name in names) <= len(names) - map.write:
             return None

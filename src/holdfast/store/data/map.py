@@ -4,9 +4,11 @@ key. This module does no I/O.
 Keys are hashed into a fixed number of partitions. Each partition ranks the nodes by rendezvous hashing, and is stored
 on the top ``replicas`` of them.
 
-While nodes are being added or removed, the map also holds the future list of nodes, in the field ``after``. A partition
-that has to move then has an old and a new set of nodes. Every read and write needs a quorum in both sets. Once the
-partition has been copied, it is added to the field ``done``, and only the new set counts.
+Adding or removing a node makes some partitions move. While a partition moves, every read and write needs two quorums:
+one of its old nodes, and one of its new nodes. Once it has been copied, only the new nodes count.
+
+Two fields track such a change. ``after`` is the future list of nodes. ``done`` holds the
+partitions that have been copied.
 """
 
 from __future__ import annotations
@@ -29,7 +31,9 @@ from .requests import RequestOrigin
 LAYOUT = 1
 PARTITIONS = 1024
 MOST_PARTITIONS = 65_536
-"""The most partitions of a store: nodes write the number of a partition as four hexadecimal digits."""
+"""The maximum number of partitions in a store. Servers store a partition's number as four hex
+digits, so no more would fit.
+"""
 
 SCHEMES = ("redis", "rediss", "valkey", "valkeys", "unix", "sqlite")
 
@@ -41,10 +45,10 @@ class _ServerFields(NamedTuple):
 
 
 class Server(_ServerFields):
-    """The URL of a store's server, its weight, and its zone.
+    """One server of a replicated store: its URL, its weight, and its zone.
 
-    All servers of a zone may fail together. A server with twice the weight keeps twice the data; one with weight 0
-    keeps none. When the URL is printed, it shows ``***`` in place of its password.
+    A zone is a group of servers that could fail together, such as a rack. A server with twice the weight keeps twice
+    the data; one with weight 0 keeps none. When the URL is printed, it shows ``***`` in place of its password.
     """
 
     __slots__ = ()
@@ -57,7 +61,9 @@ Servers = Mapping[str, Server]
 """The nodes of a store, by name."""
 
 Sets = tuple[tuple[str, ...], ...]
-"""The sets of nodes that keep a partition: one, or, while the partition moves, the old and the new one."""
+"""The names of the servers that store a partition of the keys. Normally this holds one group of names. While the
+partition is being moved, it holds two: the old servers and the new ones.
+"""
 
 _Placed = dict[int, tuple[Sets, tuple[str, ...]]]
 
@@ -83,14 +89,16 @@ class StoreMap:
     after: Servers | None = None
     done: frozenset[int] = frozenset()
     in_cell: bool = field(default=False, repr=False, compare=False)
-    """Whether an engine keeps this map, so that it can change."""
+    """True if this list of servers is saved on a lock backend, where it can be updated. False if
+    it was given in the program.
+    """
     strict: bool = field(init=False, repr=False, compare=False)
-    """Whether any two quorums have a node in common, so that no read returns an old value.
+    """Whether the quorums overlap, so that no read returns an outdated value.
 
-    If not, the store is a cache.
+    A store without this guarantee is suitable only as a cache.
     """
     origin: RequestOrigin = field(init=False, repr=False, compare=False)
-    """The store's ID and the version of this map, which clients send along with their requests."""
+    """The store's ID and the version of its server list. Clients send both with their requests."""
     _placed: _Placed = field(default_factory=_Placed, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -151,7 +159,7 @@ class StoreMap:
     def command(self, verb: str, *options: str) -> str:
         """Return a ``holdfast store`` command line for this store, to suggest in an error message.
 
-        ``verb`` is the subcommand, such as "repair". Any further arguments are added as its options.
+        For example, ``command("repair", "--accept-loss")`` gives "holdfast store repair NAME --accept-loss".
         """
         listed: list[str] = []
         if self.is_static:
@@ -311,14 +319,17 @@ _PLAIN = ("name", "store", "replicas", "write", "read", "partitions", "epoch")
 def servers_of(nodes: Iterable[str] | Mapping[str, str | Server]) -> dict[str, Server]:
     """Return the servers of a store as a dict by name. A server without a name is named after its host and port."""
     if isinstance(nodes, str | bytes):
-        raise Misuse("nodes must be a list of URLs, or a mapping of names to URLs, not one URL: put it into brackets")
+        raise Misuse(
+            "nodes must be a list of URLs, or a mapping of names to URLs, not one URL: for a single server, pass [url]"
+        )
     if isinstance(nodes, Mapping):
         named = cast(Mapping[str, "str | Server"], nodes).items()
         return {name: server if isinstance(server, Server) else Server(server) for name, server in named}
     if not isinstance(nodes, Iterable):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(
-            "nodes must be a list of URLs, as ['redis://r1', 'redis://r2', 'redis://r3'], or a client from "
-            f"holdfast.connect (from aio.connect for an asyncio store), not {type(nodes).__name__}"
+            f"nodes must be a list of URLs, not {type(nodes).__name__}: for example, ['redis://r1', "
+            "'redis://r2', 'redis://r3']; a client from holdfast.connect also works (use aio.connect for an "
+            "asyncio store)"
         )
     servers: dict[str, Server] = {}
     for url in nodes:

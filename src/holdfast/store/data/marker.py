@@ -14,21 +14,28 @@ from ...placement.hashing import xxh64
 LAYOUT = b"1"
 
 SERVING = "serving"
-"""The state of a node that has all writes that it was sent."""
+"""The state of a store server that is up to date and in normal use."""
 BEHIND = "behind"
 """The state of a node that has its data, but missed writes. Its acknowledgements count. Until it has been repaired, it
 is read only if other nodes do not answer."""
 EMPTY = "empty"
-"""The state of a node that lost its data, or was unreachable for too long. It receives writes, but its answers do not
-count for a quorum until other nodes have filled it."""
+"""The state of a store server that lost its data, or whose data is too old to trust. The server receives new writes.
+Its replies do not count towards a quorum until its data has been restored from other servers.
+"""
 
 VOTES_HOLD_S = 2.0
-"""How long the answer of a node counts for a quorum, from the moment of the request. A node may lose its data just
-after it answered, and a quorum needs one moment at which all of its nodes had what they acknowledged."""
+"""For how many seconds a server's reply counts towards a quorum, measured from when the request was sent.
+
+A server may lose its data right after it replies. So an old acknowledgement must not be combined with much
+later ones from other servers.
+"""
 
 SETTLE_S = 3.0
-"""How long an empty node waits before other nodes are read to fill it. Until then a client may still count an answer
-from before the node lost its data, together with newer answers of other nodes."""
+"""How many seconds to wait before restoring a server's lost data from the other replicas.
+
+The wait lets writes in progress finish. Such a write may still count an acknowledgement from before the loss towards
+its quorum. A restore that began too early could miss that write.
+"""
 
 
 class NodeMarker(NamedTuple):
@@ -38,21 +45,24 @@ class NodeMarker(NamedTuple):
     epoch: int
     state: str
     incarnation: str
-    """An ID that changes whenever the node begins without data. It begins with a hash of the node's name.
+    """An ID that is replaced each time the server starts out empty. Its prefix is a hash of the server's name.
 
-    By this ID, a client that fills the node notices if the node loses its data again.
+    A client that is restoring the server's data watches this ID. A change means that the data was lost again.
     """
     run_id: str
-    """The ID of the server process that stored this state.
+    """The ID of the server process that wrote this status record, used to detect restarts.
 
-    If another process returns it, the server has restarted from a snapshot and lost what was written after that. So the
-    state does not count. A server that writes everything to disk before it answers loses nothing, and has the run ID
-    `SYNCED`.
+    If the running process has a different ID, the server has restarted from a snapshot and may have lost recent writes.
+    This record then cannot be trusted.
+
+    A server that saves every write to disk before it replies loses nothing in a restart. It uses the constant
+    `SYNCED` in place of a process ID.
     """
     compared_ms: int
-    """When the node was last compared with the others and had all data, by its own clock.
+    """When the server was last known to be up to date with the other replicas, in milliseconds on its own clock.
 
-    While a client fills the node, it is when that client last reported that it still does.
+    While the server's lost data is being restored, this field is a heartbeat instead. The client that does the
+    restoring keeps setting it to the current time.
     """
 
     def pack(self) -> bytes:
@@ -61,33 +71,39 @@ class NodeMarker(NamedTuple):
         return b" ".join((LAYOUT, text.encode()))
 
     def belongs_to(self, node: str) -> bool:
-        """Return whether this status record was written under the server name ``node``.
+        """Return whether this record was written for the server named ``node``.
 
-        A client checks this after it reads the record from the server that it knows as ``node``. A different name means
-        that the same server is listed twice in the store, or was a replica of another listed server.
+        Each server stores such a record about itself, so the names should match. They differ if one server is listed
+        twice under different names. They also differ if Redis replication copied the record from another server.
         """
         return self.incarnation.startswith(_prefix(node))
 
     @property
     def began_as(self) -> str:
-        """The reason why this server was empty when it last joined the store.
+        """Why this server last had to start out empty.
 
         - `NEW`: it was a new server.
-        - `RETURNED`: it came back after losing data.
-        - `STALE`: its data was too old to keep.
+        - `RETURNED`: it had lost data.
+        - `STALE`: it had been unreachable for too long, so its old data had to be discarded.
         """
         return self.incarnation.split("-")[1]
 
 
 SYNCED = "synced"
-"""The run ID of a server that loses nothing when it restarts."""
+"""A placeholder that a server reports instead of its process ID if it saves every write to disk. Clients detect
+restarts by a change of that ID, but such a server loses nothing in a restart.
+"""
 
 NEW = "first"
-"""The node began without data, and no client knew that it had served before."""
+"""A reason why a server has no data: it is new to the store, as far as any client knows."""
 RETURNED = "back"
-"""The node had served before, and came back with older data or with none."""
+"""A reason why a server needs its data restored: it was in the store before, and has lost some or all of its data."""
 STALE = "stale"
-"""The node was unreachable for so long that the others may have purged their tombstones: its data must be dropped."""
+"""A reason why a server must start out empty: it was unreachable for too long.
+
+It may still hold keys that were deleted meanwhile, and the other servers may have purged those tombstones. Its data
+must be discarded, or the deleted keys would come back.
+"""
 
 
 def new_incarnation(node: str, began_as: str, random_id: str) -> str:
@@ -107,9 +123,10 @@ def belongs_elsewhere(store: str) -> str:
     The text has no subject, so the caller must put the server's name in front of it.
     """
     return (
-        f"keeps the data of another store, {store}; a store with other nodes or numbers needs another name. If only a "
-        "node's address has changed, let the node keep its name: see `holdfast store set-url` or StoreAdmin.set_urls. "
-        "To add or remove nodes, let an engine take over the present list: see `holdfast store create --adopt`"
+        f"keeps the data of another store, {store}; a store with a different node list or different settings "
+        "needs another name. If only a node's address has changed, keep the node's name: see `holdfast store "
+        "set-url` or StoreAdmin.set_urls. To add or remove nodes, first save the current node list on a lock "
+        "server: see `holdfast store create --adopt`"
     )
 
 

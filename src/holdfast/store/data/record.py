@@ -5,16 +5,16 @@ The Redis scripts in `node.scripts` follow the same rules and read the same byte
 Every write has a version, a `WriteStamp`, and the highest version wins. A version is three
 numbers, compared in this order:
 
-- The fencing token of the lock that the writing client holds. A client without a lock repeats the highest token seen.
+- The fencing token of the writer's lock. A writer without a lock reuses the highest token that it has seen for the key.
 - A counter.
 - A writer ID, which breaks ties.
 
-A record may also have a *fence*: a minimum version, below which the server refuses writes to the key. A
-compare-and-set raises the fence first, and so does a read with a fencing token. No other write can then get between
-their read and their write.
+A record may also have a minimum version, called its *fence*. The server refuses writes below it. For example, a
+compare-and-set raises the fence when it reads the key. Older writes then cannot slip in before it writes the new value.
+A read with a fencing token does the same.
 
-The fence stays in place afterwards. Without it, a refused write could later look as if it had been
-accepted and then overwritten.
+The fence is never removed. Otherwise a client could retry a refused write, find a newer value, and wrongly conclude
+that its write had succeeded and been overwritten.
 """
 
 from __future__ import annotations
@@ -35,18 +35,23 @@ _DELETED, _FENCED = 1, 2
 _PLAIN = bytes([LAYOUT, 0])
 
 HEAD_BYTES = _HEAD.size + _FENCE.size
-"""How many bytes to read of a packed record to get its head: all except the value."""
+"""The maximum size in bytes of a stored record's header. Reading this much gives all fields except the value."""
 
 GRACE_MS = 3_600_000
-"""How long nodes keep tombstones and expired records. By then all replicas know, and no old copy can come back."""
+"""How long servers keep tombstones and expired records, in milliseconds. This gives every replica time to learn of a
+deletion, so that an old copy cannot bring the key back.
+"""
 
 MOST = 2**53 - 1
-"""The highest number in a stamp: Redis scripts calculate with doubles."""
+"""The upper limit for each number in a write's version. Redis Lua scripts use doubles, which cannot
+hold larger integers exactly.
+"""
 
 COPY_WRITERS = 2**16
-"""In a stamp, a writer below this number marks a value that was imported, and not written by a client.
+"""The number of writer IDs that are reserved for imported values. A writer ID is a random number in each value's
+version. An ID below this limit means that the value was imported, not written by a client.
 
-The range is small because clients of the first release draw their writers from all numbers up to `MOST`.
+Clients of holdfast's first release pick any ID, even a reserved one. The range is small to make that unlikely.
 """
 
 
@@ -59,7 +64,9 @@ class WriteStamp(NamedTuple):
 
     @property
     def is_copy(self) -> bool:
-        """Whether the value with this version number was imported into the store, rather than written by a client."""
+        """Whether this version marks its value as copied into the store by an import,
+        rather than written by a client.
+        """
         return self.writer < COPY_WRITERS
 
 
@@ -76,37 +83,40 @@ def client_writer(random: float) -> int:
 
 
 def copy_writer(random: float) -> int:
-    """Return a random writer ID for a value that is copied into the store from outside, such as from an export file.
-    ``random`` is a random number from 0 to 1.
+    """Return a writer ID for a value that is copied into the store by an import. ``random`` is a
+    random number from 0 to 1.
 
-    The writer ID is the last part of a value's version number. The result is below `COPY_WRITERS`, which
-    marks the value as a copy.
+    Every value's version ends with a writer ID. IDs below `COPY_WRITERS` are reserved for imports, and this
+    function picks one of those.
     """
     return int(random * COPY_WRITERS)
 
 
 class Record(NamedTuple):
-    """What a server of the key-value store keeps for one key: the value, its version stamp, its expiry, and a fence.
+    """What a server of the key-value store keeps for one key: the value, its version, and its expiry time.
 
-    The fence is the lowest version stamp that the server still accepts for a write of the key.
+    The record may also set a minimum version for future writes of the key, in the field ``fence``.
     """
 
     stamp: WriteStamp
-    """`NONE` if the key was never written."""
+    """The version of the value. A key that was never written has the all-zero version, `NONE`."""
     value: bytes | None
-    """None if the key was deleted or never written. Incomplete if only the head of the record was read."""
+    """The key's value, or None if the key was deleted or never written. It may be truncated if the read asked
+    only for the record's header.
+    """
     expires_ms: int = 0
     """When the value expires, in milliseconds since 1970; 0 for never.
 
-    For a deleted key, when it was deleted, so that all nodes purge the record at the same time.
+    In a tombstone, this is the time of the deletion instead. All servers purge the tombstone a
+    fixed period after that time.
     """
     fence: WriteStamp = NONE
 
     @property
     def highest(self) -> WriteStamp:
-        """The version of this record's value, or the record's ``fence`` if that is higher.
+        """The highest version that this record mentions. A new write of the key should choose a version above it.
 
-        The fence is a minimum version: the server refuses writes below it.
+        A record has two versions: that of its value, and the minimum that the server accepts for writes.
         """
         return max(self.stamp, self.fence)
 
@@ -158,8 +168,8 @@ def record_key(stored: bytes) -> RecordKey:
     """Parse the key under which a server stores a record into the record's partition number and the user's key."""
     if stored[4:5] != b":":
         raise Misuse(
-            "a node of the store has a key that another release of holdfast stored, in a format that this "
-            f"release cannot read: {stored[:40]!r}"
+            f"cannot read the key {stored[:40]!r} on a node of the store: another release of holdfast stored "
+            "it in a different format"
         )
     return RecordKey(int(stored[:4], 16), stored[5:])
 
@@ -204,10 +214,11 @@ def raise_other_layout(data: bytes) -> NoReturn:
 
 
 def highest_stamp(records: Iterable[Record], least: WriteStamp = NONE) -> WriteStamp:
-    """Return the highest version in ``records``, which are the replicas' copies of one key. The
+    """Return the highest version (`WriteStamp`) in ``records``, the replicas' copies of one key. The
     result is at least ``least``.
 
-    A record's fence counts as a version too. The fence is the minimum version that the server accepts for a write.
+    A record may set a minimum version for future writes. Those minimums are included, because the next
+    write has to exceed them too.
     """
     return max(least, *[record.highest for record in records])
 
@@ -215,22 +226,23 @@ def highest_stamp(records: Iterable[Record], least: WriteStamp = NONE) -> WriteS
 # The following constants and functions define when a node of the store accepts a write.
 
 KEPT = "kept"
-"""The node has the write now, or had it already because the request was repeated."""
+"""The outcome of a write that the server has stored. A repeat of the same write gets this outcome too."""
 NEWER = "newer"
-"""The node has a later write, and would have accepted this one before. So this one counts as written and then
-replaced."""
+"""The outcome of a write that arrived after a newer write of the same key. The server keeps the newer value. The late
+write still counts as successful, as if it had been stored and then overwritten.
+"""
 FENCED = "fenced"
-"""The node refuses the write, since it has promised to refuse such old stamps. If it has not accepted the write before,
-it never will."""
+"""The outcome of a refused write: its version is below the minimum that the server has promised to enforce for the key.
+The minimum never goes down, so sending the same write again cannot help.
+"""
 
 
 def accept(stored: Record, new: Record) -> tuple[str, Record]:
     """Decide whether a server of the key-value store accepts the write ``new``. ``stored`` is the record that the
     server currently has for the same key.
     """
-    # Return an outcome, and the record that the server must store. `KEPT` means that the server has this write, now or
-    # from before. `FENCED` means that the write's version (`stamp`) is below the minimum that the server accepts
-    # (`fence`). `NEWER` means that the server already has a later write.
+    # Return the outcome for the client, and the record that the server must keep. Each `stamp` is a version. `fence` is
+    # the lowest version that the server accepts for a write.
     if new.stamp == stored.stamp:
         return KEPT, stored._replace(fence=max(stored.fence, new.fence))
     if new.stamp < stored.fence:
@@ -244,8 +256,8 @@ def promise(stored: Record, fence: WriteStamp) -> tuple[str, Record]:
     """Handle the prepare phase of Paxos for one key on one server: decide whether the server can promise to reject all
     future writes with a version lower than ``fence``.
     """
-    # Return an outcome, and the record that replaces `stored` on the server. The outcome `KEPT` means yes: the server
-    # promises, or has already done so. `FENCED` means no: it has already stored or promised a version at least as high.
+    # Return the answer, and the record that the server must keep. The answer is `KEPT` if the server agrees to refuse
+    # writes below `fence`. It is `FENCED` if the server has already seen a version at least as high.
     if fence == stored.fence and stored.stamp <= fence:
         return KEPT, stored
     if fence <= stored.highest:

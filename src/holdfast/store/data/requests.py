@@ -67,8 +67,8 @@ class ValuesReply(NamedTuple):
 class WriteRecords(NamedTuple):
     """A request to a server to write the values of some keys."""
 
-    # If `records` is empty, the request writes no values, and only tells the server that the store's
-    # list of servers has changed.
+    # `origin` includes the version of the sender's server list. A request with no `records` is sent just to tell the
+    # server about a new version.
 
     origin: RequestOrigin
     records: Sequence[tuple[RecordKey, Record]]
@@ -77,12 +77,13 @@ class WriteRecords(NamedTuple):
 class WriteReply(NamedTuple):
     """The reply of a server to a request to write values: which of them it has stored."""
 
-    # The server's own state, such as SERVING.
+    # The state of the replying server: SERVING (up to date), BEHIND (missed writes) or EMPTY (lost its data).
     state: str
     # One outcome per value. `KEPT` means stored. `NEWER` means that the write counts, but a later one has replaced it.
     # `FENCED` means refused, because the server has promised to accept only higher versions.
     outcomes: Sequence[str]
-    # One item per value: None if it was stored, and otherwise the highest version that the server knows for its key.
+    # One item per value. If the server did not store the value, the item is the highest version that it has seen for
+    # that key. Otherwise the item is None.
     highest: Sequence[WriteStamp | None]
 
 
@@ -97,12 +98,13 @@ class RaiseFence(NamedTuple):
 
 
 class FenceReply(NamedTuple):
-    """A server's reply to `RaiseFence`, the request to reject all further writes of a key that are
-    older than a given version.
+    """A server's reply to `RaiseFence`, which asks it to refuse writes to a key below a given version.
+
+    The reply says whether the server agreed, and includes its current record of the key.
     """
 
-    # `outcome` is `FENCED` if the server refused, because it already knows a higher version of the key. The server then
-    # leaves the value out of `record`, and sends only the record's version information.
+    # `outcome` is `KEPT` if the server agreed to the new minimum version. It is `FENCED` if the server has already seen
+    # a higher version of the key. In that case, `record` comes without its value.
 
     state: str
     outcome: str
@@ -124,7 +126,9 @@ class TakeTurn(NamedTuple):
 
 
 MOST_TURNS = 32
-"""The most clients in the queue for a key. Others are not added until there is room."""
+"""The maximum length of a server's queue of clients waiting to update the same key. A client that finds the queue full
+keeps asking until there is room.
+"""
 
 
 class EndTurn(NamedTuple):
@@ -149,7 +153,9 @@ class StoreHints(NamedTuple):
 
 
 MOST_HINTS = 10_000
-"""The most writes that one node keeps for another one. Further writes are found when replicas are compared."""
+"""The maximum number of writes that a server holds for later delivery to one unavailable server (hinted handoff). Any
+further missed writes are restored by replica repair.
+"""
 
 
 # The following requests and replies are used to check and repair the nodes of a store.
@@ -170,7 +176,7 @@ class ProbeReply(NamedTuple):
     its data and accepts writes.
     """
 
-    # The status record that the server stores about itself, still encoded. None if the server has none.
+    # The replying server's status record, as the bytes of a serialized `NodeMarker`. None if it has no such record.
     marker: bytes | None
     # The names of other servers that missed writes, which this server holds for later delivery (hinted handoff).
     hinted: Sequence[str]
@@ -190,8 +196,8 @@ class ProbeReply(NamedTuple):
 class JoinStore(NamedTuple):
     """A request that makes the receiving server a member of a replicated key-value store."""
 
-    # The server joins in the given `state`. A server that is already a member ignores the request, unless it has
-    # restarted and may have lost data.
+    # `state` is the server's initial state: EMPTY if it has to wait for its data, or else SERVING. An existing member
+    # ignores this request. But a member that may have lost data in a restart joins afresh.
 
     origin: RequestOrigin
     state: str
@@ -199,21 +205,25 @@ class JoinStore(NamedTuple):
 
 
 class ChangeState(NamedTuple):
-    """A request that sets the state of a store's server, such as EMPTY or SERVING. The server replies
-    True if it has set the state.
+    """A request that sets the state of a store's server, for example from "waiting for data" to "up to date". The
+    server replies True if it has set the state.
 
-    A server gets a new ID whenever it loses its data. The request has no effect unless the server's
-    ID is still ``incarnation``.
+    ``incarnation`` is the ID that the sender expects the server to have. A server gets a new ID whenever it loses its
+    data, and then ignores this request.
     """
 
     origin: RequestOrigin
     incarnation: str
-    """An ID that changes when the node loses its data. If the node has another one by now, nothing is changed."""
+    """The ID that the server is expected to have. A server gets a new ID whenever it loses its data. It ignores this
+    request if the IDs differ.
+    """
     state: str
     new_incarnation: str = ""
-    """The ID that the node gets; empty if it keeps the present one."""
+    """A new value for the server's ``incarnation`` ID, set together with the state. "" keeps the current ID."""
     age_ms: int | None = None
-    """How long ago the node was compared with the others and had all data. None leaves that time unchanged."""
+    """How many milliseconds ago the server was last known to be up to date. The server saves this as a timestamp. With
+    None, it keeps the timestamp that it has.
+    """
 
 
 class ScanRecords(NamedTuple):
@@ -264,8 +274,8 @@ class SumReply(NamedTuple):
 class ReadHints(NamedTuple):
     """A request for one page of hints (hinted handoff).
 
-    Hints are writes that the server ``node`` missed while it was unavailable. The server that receives this request has
-    kept them for later delivery.
+    For example, server B holds the writes that server A missed while it was down. These writes are the hints. To read
+    them, send this request to B, with ``node`` set to A.
     """
 
     node: str
@@ -320,16 +330,19 @@ class NodeRefusal(NamedTuple):
     # One of three constants. `UNKNOWN_NODE`: the server is not part of any store. `FOREIGN`: it belongs to another
     # store. `LATER`: it knows a newer list of the store's servers.
     why: str
-    # A detail of the refusal: the other store's ID for `FOREIGN`, or the newer server list's version for `LATER`.
+    # A detail that depends on `why`. If the server belongs to another store, this is that store's ID. If it knows a
+    # newer server list, this is that list's version.
     said: str = ""
 
 
 UNKNOWN_NODE = "unknown"
-"""The server has no state of a node, or one from before its last restart: it is new, or has lost data."""
+"""A reason for refusing a request: the server is new, or may have lost data in a restart. It
+has to join the store first.
+"""
 FOREIGN = "foreign"
-"""The server keeps the data of another store."""
+"""A reason for refusing a request: the server belongs to a different key-value store."""
 LATER = "later"
-"""The node knows a newer list of the store's nodes than the sender of the request."""
+"""A reason for refusing a request: the client's list of the store's servers is outdated."""
 
 
 # The following types describe a "round": a set of requests that a client sends to several of the store's nodes at the
@@ -340,10 +353,11 @@ NodeRequests = Mapping[str, Sequence[NodeRequest]]
 """Maps each node to the requests that are sent to it at the same time."""
 
 Answers = Mapping[str, Any]
-"""What each node answered in a round: a list with a reply for each request, or the exception why there is none.
+"""The results of a batch of parallel requests, by server name. Each result is a list with one reply per request, or an
+exception if the call failed.
 
-`Unavailable` means that the node did nothing, `OutcomeUnknown` that it may have done something. A node that is missing
-did not answer before the round ended, and may have done something as well.
+`Unavailable` means that the server executed nothing. `OutcomeUnknown` means that it may have executed some requests. So
+may a server that has no entry, because it did not answer in time.
 """
 
 
@@ -358,9 +372,13 @@ class Round(NamedTuple):
     within_s: float
     """For how many seconds to wait for answers."""
     hedge: Callable[[Answers], NodeRequests] | None = None
-    """Returns requests to further nodes. It is called once, if the first nodes are late, fail, or do not suffice."""
+    """A function that builds backup requests for servers that have not been asked yet. It is called at most once: when
+    the servers in ``requests`` are slow, fail, or give too few usable replies.
+    """
     hedge_after_s: float = 0.0
-    """After how many seconds the first nodes are late. Their answers still count after that."""
+    """How many seconds to wait for replies before sending backup requests to other servers. Replies to the original
+    requests still count afterwards.
+    """
 
 
 class FetchNewMap(NamedTuple):
@@ -372,16 +390,19 @@ class FetchNewMap(NamedTuple):
 
 
 Operation = Generator[Round | FetchNewMap, Any, T]
-"""An operation on a store: a generator that yields rounds and is sent the answers. It does no I/O itself, so that the
-same code runs in threads, on an event loop, and in the simulator."""
+"""A store operation, such as a read, written as a generator. It yields batches of requests, and its
+caller sends back the replies.
+
+The generator does no I/O itself. So the same code runs in threads, under asyncio, and in
+tests with a simulated network.
+"""
 
 
 class PackedRequest(NamedTuple):
     """A request to a server, encoded as Redis commands."""
 
-    # `bodies` is the list of Redis commands. `parse` combines their replies into the result of the
-    # request, or into an error.
-
-    # If the server's data were written by an incompatible version of holdfast, ``parse`` raises `Misuse`.
+    # The Redis commands to send.
     bodies: Sequence[Any]
+    # A function that turns the commands' replies into one result. If a command failed, it returns the error. It raises
+    # `Misuse` if the server's data was written by an incompatible release of holdfast.
     parse: Callable[[Sequence[Any]], Any]

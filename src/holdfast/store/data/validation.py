@@ -20,8 +20,9 @@ T = TypeVar("T")
 
 MOST_KEY_BYTES = 64 * 1024
 MOST_VALUE_BYTES = 16 * 1024 * 1024
-"""The largest value. A Redis server handles one request at a time, and is busy with such a value for tens of
-milliseconds."""
+"""The maximum size of a value, in bytes. Redis handles one request at a time, and a value this large already blocks
+it for tens of milliseconds.
+"""
 
 MOST_TTL_S = 100 * 365 * 86400.0
 
@@ -29,7 +30,9 @@ Key = str | bytes
 """A key as users give it. Text is encoded as UTF-8, so ``"a"`` and ``b"a"`` are the same key."""
 
 K = TypeVar("K", bound=Key)
-"""The type of the keys of a mapping: a `dict[str, bytes]` is no `Mapping[str | bytes, bytes]`."""
+"""The key type of a mapping that a user passes in: str, bytes, or both. It has to be a type variable, because type
+checkers reject a `dict[str, bytes]` where a `Mapping[str | bytes, bytes]` is expected.
+"""
 
 
 def key_of(key: Key) -> bytes:
@@ -78,7 +81,7 @@ _TO_BYTES: dict[type, str] = {
     memoryview: "write bytes(value)",
     type(None): "to remove a value use delete",
 }
-"""How to make bytes of a value, by its type."""
+"""Advice for the error message when a user passes a value that is not bytes, by the value's type."""
 
 
 def prefix_of(prefix: Key) -> bytes:
@@ -87,8 +90,8 @@ def prefix_of(prefix: Key) -> bytes:
     """
     if isinstance(prefix, str) and prefix.endswith("*"):
         raise Misuse(
-            "prefix must be the beginning of keys, not a pattern with a wildcard: write "
-            f"{prefix.rstrip('*')!r}; to match a literal *, pass the prefix as bytes: {prefix.encode()!r}"
+            f"prefix must be the beginning of keys, not a pattern with a wildcard: use {prefix.rstrip('*')!r} "
+            f"instead (or {prefix.encode()!r} to match a literal *)"
         )
     if not isinstance(prefix, str | bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(
@@ -142,10 +145,10 @@ def expires_ms(ttl_s: float | None, now_ms: int) -> int:
     if not number or not 0 < ttl_s <= MOST_TTL_S:
         hint = ""
         if number and ttl_s <= 0:
-            hint = "; to remove a value use delete"
+            hint = "; to remove a value, use delete()"
         elif isinstance(ttl_s, timedelta):
             hint = "; write ttl_s=time.total_seconds()"
-        raise Misuse(f"ttl_s must be a number of seconds above 0, or None for ever, not {shown(ttl_s)}{hint}")
+        raise Misuse(f"ttl_s must be a number of seconds above 0 (or None for no expiry), not {shown(ttl_s)}{hint}")
     return now_ms + max(1, round(ttl_s * 1000))
 
 
@@ -160,8 +163,7 @@ def number_in(key: bytes, value: bytes | None) -> int:
     """Return the number that a value contains as decimal text. Raise `Misuse` if it is not a number."""
     if value is None or not _NUMBER.fullmatch(value):
         raise Misuse(
-            f"the value of {shown(key)} is not a whole number written in decimal digits, so nothing was added: "
-            f"{shown(value)}"
+            f"cannot increment {shown(key)}: its value {shown(value)} is not a whole number written in decimal digits"
         )
     return int(value)
 
@@ -169,7 +171,10 @@ def number_in(key: bytes, value: bytes | None) -> int:
 def number_as_value(number: int) -> bytes:
     """Return a number as decimal text. Raise `Misuse` if it has too many digits for a counter."""
     if abs(number) >= _TOO_LARGE:
-        raise Misuse(f"nothing was added to the counter, because a counter has at most {_MOST_DIGITS} digits")
+        raise Misuse(
+            "nothing was added to the counter, because the result would be too large: a counter has at most "
+            f"{_MOST_DIGITS} digits"
+        )
     return b"%d" % number
 
 
@@ -184,8 +189,8 @@ def stamp_of(version: tuple[int, int, int]) -> WriteStamp:
     is_one = isinstance(version, tuple) and len(version) == 3  # pyright: ignore[reportUnnecessaryIsInstance]
     if not is_one or not all(map(is_whole, version)):
         raise Misuse(
-            "version must be the version of an entry that was read from the store (entry.version), or None "
-            f"to require that the key has no value, not {shown(version)}"
+            f"version must be the version of an entry that was read (entry.version), not {shown(version)}; "
+            "pass None to require that the key has no value"
         )
     return WriteStamp(*version)
 
@@ -198,7 +203,7 @@ def check_fill_options(lock: object, client_type: type, wait_s: float) -> None:
     """
     if lock is not None and not isinstance(lock, client_type):
         raise Misuse(
-            f"lock must be a client from holdfast.connect, not {shown(lock)}: the store uses that client to "
+            f"lock= must be a client from holdfast.connect, not {shown(lock)}: the store uses that client to "
             "acquire locks (an asyncio store needs one from aio.connect)"
         )
     if not isinstance(wait_s, int | float) or not wait_s >= 0:  # pyright: ignore[reportUnnecessaryIsInstance]

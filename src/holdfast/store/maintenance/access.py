@@ -19,7 +19,9 @@ from .repair import CopyPage
 T = TypeVar("T")
 
 EFFORT = 0.5
-"""The default share of the time that background work may take."""
+"""The default limit on how hard a repair or rebalancing works. At 0.5, it copies data half of the time and
+sleeps for the other half.
+"""
 
 
 class StoreAccess(Protocol):
@@ -84,9 +86,7 @@ class RepairCounts:
     size: int = 0
 
     def add(self, page: CopyPage) -> None:
-        """Add the numbers of records examined, copies sent and bytes sent for one page of a server's data to
-        the totals of this repair.
-        """
+        """Update the repair's totals after it has processed one ``page`` of a server's records."""
         self.seen += page.seen
         self.sent += page.sent
         self.size += page.size
@@ -108,10 +108,10 @@ async def all_pages(
     effort: float,
     between: Callable[[], Awaitable[None]],
 ) -> None:
-    """Process all records of a server page by page, for a maintenance task such as a repair. Add the numbers of records
-    examined and copied to ``counts``.
+    """Go through all records on a server, one batch (page) at a time, for a maintenance task such as a repair.
 
-    The callback ``between`` is awaited after each page.
+    ``access`` is the store client that sends the requests. ``counts`` collects how many records were examined and
+    copied. The callback ``between`` is awaited after each batch.
 
     ``effort`` limits the load on the servers. For example, with 0.25 the loop works for a quarter of the
     time, and sleeps for the rest.

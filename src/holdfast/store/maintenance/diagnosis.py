@@ -2,17 +2,16 @@
 
 Each server is in one of three states:
 
-- EMPTY: it is new, has lost its data, or was out of touch for too long. In the last case (STALE), its old data is
-  deleted first. Then data is copied to it from the other servers.
-- SERVING: that copy is finished, and the server has all its data.
+- EMPTY: it is waiting for its data to be copied from the other servers. It may be new, or have lost its data. Or it was
+  unreachable for too long, and its old data has to be deleted first.
+- SERVING: it has all its data.
 - BEHIND: it has missed writes. After a repair it is SERVING again.
 
-Each server also stores a time, ``compared_ms``: when a comparison with the other servers last showed that it
-had all its data. The server's *age* is the time since then, by its own clock. The greater the age, the more
-writes it may have missed.
+Each server also stores when it was last known to be up to date, in ``compared_ms``. The time since then, by its own
+clock, is the server's *age*. The greater the age, the more writes it may have missed.
 
-On an EMPTY server, ``compared_ms`` serves as a heartbeat instead. A client keeps updating it while copying data to that
-server. A low age then tells other clients that the copy is under way.
+An EMPTY server is not up to date, so its ``compared_ms`` is used as a heartbeat instead. A client keeps refreshing it
+while copying data to that server. This tells other clients that the copy is under way.
 """
 
 from __future__ import annotations
@@ -39,57 +38,83 @@ from .eviction import eviction_trouble
 from .founding import NO_HISTORY, NodeHistory, begins_as, served_before, taken_for_new, young_ms
 
 TOO_OLD_MS = GRACE_MS // 2
-"""How much longer than others a node may go without being compared. After that it may still have values that the others
-deleted, and whose tombstones they have purged."""
+"""How far a server's last repair may lag behind those of the other servers before its data is
+discarded, in milliseconds.
+
+A server that lags further may still hold deleted keys whose tombstones the others have purged.
+Those keys would come back.
+"""
 
 REPAIR_MS = GRACE_MS // 6
-"""How often a node is compared with the others, even if it missed nothing."""
+"""The interval between routine repairs, in milliseconds. They compare the replicas' data even if no server is
+known to have missed a write.
+"""
 
 CLAIMED_MS = 3_000
-"""How often, at least, a client that fills a node renews the node's ``compared_ms``."""
+"""The heartbeat timeout for restoring a server's data, in milliseconds. The client that does the restoring must send
+heartbeats more often than this, or another client may take over.
+"""
 
 STEADY_MS = 5_000
-"""How long a node that refused writes has to accept them before it is repaired. A server that is nearly full keeps
-changing between both."""
+"""How many milliseconds a server must go without refusing a write before the writes that it missed are copied to it.
+The wait is needed because a nearly full server keeps switching between accepting and refusing writes.
+"""
 
 OUT_OF_MEMORY = "OOM"
-"""How the error of a Redis server without memory begins. Its marker can still be changed."""
+"""The prefix of Redis's out-of-memory error. A server in that condition refuses ordinary writes, but can still record
+that it has fallen behind.
+"""
 
 JOIN = "join"
 """The server is new, or has lost data: it has to join the store."""
 FOUND = "found"
-"""All servers of a list are new: they become a store."""
+"""A maintenance step: create the store. It is due when all configured servers are new and empty."""
 FORGOT = "forgot"
-"""The node lost its data, and was taken for a new one: it has to be filled."""
+"""A maintenance step: correct the status of a server that lost its data, but was mistaken for a new server. Its data is
+then restored from the other replicas.
+"""
 AGED = "age"
-"""The node was out of touch for too long: its data have to be dropped."""
+"""A maintenance step: take a server out of service, because it has gone too long without a repair. Its data must be
+discarded, since it may include keys that were deleted meanwhile.
+"""
 CLEAR = "clear"
-"""The data of the node are too old: they have to be dropped before it is filled."""
+"""A maintenance step: delete a server's outdated data, before fresh data is copied to it from the other replicas."""
 FILL = "fill"
-"""The node has no data: the others have to fill it."""
+"""A maintenance step: copy data from the other replicas to an empty server."""
 MISSED = "missed"
-"""The node missed writes: that has to be recorded in its state."""
+"""A maintenance step: mark a server as behind, because it has missed writes."""
 DELIVER = "deliver"
-"""Another node has kept writes that the node missed: they have to be delivered."""
+"""A maintenance step: send a server the writes that it missed. Another server has held them in the
+meantime (hinted handoff).
+"""
 REPAIR = "repair"
-"""The replicas have to be compared, and brought up to date."""
+"""A maintenance step: compare the replicas' data, and bring them all up to date."""
 REFRESH_MAP = "renew"
-"""A node knows a newer list of the store's nodes than the client: the client has to load it."""
+"""A maintenance step: reload this client's list of the store's servers, because a server has reported a newer one."""
 
 OVERDUE = "overdue"
-"""The detail of a regular repair: as far as is known, no node missed anything."""
+"""The label for a routine repair of the store's replicas. Such a repair runs because the last one was too long ago, not
+because a server is known to have missed writes.
+"""
 
 
 class NodeNeed(NamedTuple):
     """One maintenance action that a store needs, such as refilling a server that has lost its data."""
 
     what: str
-    """The kind of step, such as `FILL`."""
+    """The kind of maintenance, as one of this module's constants. For example, `FILL`
+    copies data to an empty server.
+    """
     node: str = ""
-    """The node that needs it; empty if all nodes do."""
+    """The name of the server that needs maintenance, or "" if the task concerns the whole store."""
     detail: str = ""
-    """For `JOIN`, why the node has no data; for `DELIVER`, the other node that keeps writes for it; for a regular
-    repair, `OVERDUE`. Other steps for one node name its incarnation, an ID that changes when it loses its data."""
+    """An extra argument for the maintenance task. Its meaning depends on the kind of task:
+
+    - Adding a server to the store (`JOIN`): the reason why the server has no data.
+    - Delivering missed writes (`DELIVER`): the name of the server that holds them.
+    - Repairing all replicas (`REPAIR`): `OVERDUE` if the repair is only routine.
+    - Any other task for one server: that server's current ID, which changes whenever it loses its data.
+    """
 
 
 class Diagnosis(NamedTuple):
@@ -99,13 +124,19 @@ class Diagnosis(NamedTuple):
 
     needs: list[NodeNeed]
     markers: dict[str, NodeMarker]
-    """The stored state of each node that takes part in the store."""
+    """The status record that each server keeps about itself, by server name. Only valid members
+    of the store are included.
+    """
     ages: dict[str, int]
-    """How many milliseconds ago each of these nodes was last compared with the others and had all data."""
+    """For each server in ``markers``, how many milliseconds ago it was last known to be up to date."""
     unusable: dict[str, str]
-    """Why other nodes cannot take part. Only a person can mend that."""
+    """The servers that the store cannot use until an operator steps in, each with the reason. For example, a server
+    may belong to another store.
+    """
     young_ms: int = 0
-    """How many milliseconds to wait until new servers may become a store."""
+    """How many milliseconds to wait before creating a new store on servers that have only just started. The wait gives
+    clients time to notice if those servers really belong to an existing store, and have lost its data.
+    """
 
 
 def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHistory = NO_HISTORY) -> Diagnosis:
@@ -127,7 +158,10 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
         elif marker.run_id != reply.run_id:
             restarted[name] = marker
         elif not marker.belongs_to(name):
-            unusable[name] = "is the server of another node: two names lead to it, or it was a replica of that node"
+            unusable[name] = (
+                "holds the data of another node: the same server is listed under two names, or it was a Redis "
+                "replica of that node"
+            )
         else:
             markers[name] = marker
     served = served_before([*markers.values(), *restarted.values()], history)
@@ -141,9 +175,9 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
     if map.is_static and not markers and not served:
         young = 0 if unusable else young_ms(map, replies)
         if young or unusable or (map.strict and len(replies) < len(map.servers)):
-            # Do not create a new store yet: some server has only just started, is unusable, or did not answer. The
-            # cause may be a mistake in the configured list of servers, so leave the empty servers (`blank`) untouched.
-            # If they joined now, they would refuse clients that come with a corrected list.
+            # Some server has only just started, is unusable, or did not answer, so the configured list of servers may
+            # be wrong. Leave the empty servers (`blank`) untouched for now. Initializing them would tie them to this
+            # list, and they would then refuse clients with a corrected one.
             blank.clear()
     needs += [NodeNeed(JOIN, name, begins_as(map, served)) for name in blank]
     needs += [NodeNeed(FORGOT, name, markers.pop(name).incarnation) for name in taken_for_new(map, markers, history)]
@@ -172,8 +206,11 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
 def _missed_writes(
     replies: Mapping[str, ProbeReply], markers: Mapping[str, NodeMarker], ages: Mapping[str, int], history: NodeHistory
 ) -> Iterator[NodeNeed]:
-    """Find the store's servers that consider themselves up to date, although they are known to have missed writes. For
-    each, yield a `NodeNeed`, which tells the background maintenance that the server is behind.
+    """Find the servers that consider themselves up to date, but have missed writes. For each, yield a maintenance
+    task that marks it as behind.
+
+    ``replies`` and ``markers`` hold each server's health check reply and status record. ``ages`` says how many
+    milliseconds ago each was last known to be up to date. ``history`` says when each last missed a write.
     """
     others_accept = not all(reply.refuses for reply in replies.values())
     for name, marker in markers.items():
@@ -185,8 +222,9 @@ def _missed_writes(
 
 
 def _all_new(map: StoreMap, markers: Mapping[str, NodeMarker]) -> bool:
-    """Return whether the store is brand new, which is the case if all its servers are still empty and have never held
-    its data. ``markers`` has the state that each server reported.
+    """Return whether the store is brand new, meaning that every server is empty and has never been used.
+
+    ``map`` lists the store's servers. ``markers`` has the status that each one reported.
     """
     new = [name for name, marker in markers.items() if marker.state == EMPTY and marker.began_as == NEW]
     return len(new) == len(map.servers)
@@ -201,8 +239,10 @@ def _empty_nodes(markers: Mapping[str, NodeMarker]) -> Iterator[NodeNeed]:
 def _too_old(map: StoreMap, name: str, age_ms: int, ages: Mapping[str, int], markers: Mapping[str, NodeMarker]) -> bool:
     """Return whether the data on the server ``name`` is so old that it must be replaced with copies from other servers.
 
-    ``age_ms`` is the time since that server was last known to be up to date. ``ages`` has the same figure for every
-    server. ``markers`` has each server's status record, which shows whether it has lost its data.
+    ``age_ms`` is the time since that server was last known to be up to date. It is compared with ``ages``, the same
+    figure for the other servers.
+
+    ``map`` says which servers store which keys. ``markers`` shows which servers have lost their data.
     """
     # This server may have the only copy of some keys. So its data may be discarded only if enough other servers have a
     # fresher copy of all of it.
@@ -221,8 +261,8 @@ def counts(marker: NodeMarker | None) -> bool:
     return marker is not None and marker.state != EMPTY
 
 
-# The following functions choose the nodes from which to copy a partition. Together, these nodes
-# must have all of its data.
+# The following functions choose the servers from which to copy a partition (a group of keys). A single server may have
+# missed writes, so several may be needed.
 
 
 def complete(map: StoreMap, names: tuple[str, ...], name: str, markers: Mapping[str, NodeMarker]) -> list[str] | None:
@@ -234,10 +274,10 @@ def complete(map: StoreMap, names: tuple[str, ...], name: str, markers: Mapping[
     ``map`` is the store's configuration. ``names`` lists the partition's replicas. ``markers`` has each server's status
     record, which shows whether it has lost its data.
     """
-    # A source must still have its data, and cannot be the destination of the copy.
+    # Data can be copied only from servers that have not lost theirs. `name` is the destination, so leave it out.
     others = [other for other in names if other != name and counts(markers.get(other))]
     if not map.strict:
-        return others  # A store that is used as a cache may lose writes, so whichever nodes are available are enough.
+        return others  # A cache may lose writes, so it can copy from however few servers are left.
     return others[: map.covering] if len(others) >= map.covering else None
 
 
@@ -262,13 +302,12 @@ def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[di
 
 
 def to_fill(map: StoreMap, name: str, markers: Mapping[str, NodeMarker]) -> dict[int, list[str]] | None:
-    """Plan how to refill the server ``name`` after it has lost its data.
+    """Plan how to restore the data of the server ``name`` from other servers.
 
-    Return the servers to copy from, for each partition (group of keys) that ``name`` should store. If any of these
-    partitions has too few sources, return None instead of a plan.
+    The plan is a dict with one entry per partition (group of keys) that belongs on ``name``. Each entry lists the
+    servers to copy from. Return None if some partition has too few intact replicas to recover all its writes.
 
-    ``map`` says which servers store each partition. ``markers`` has each server's status record, which shows
-    whether it has lost its data.
+    ``map`` says which servers store each partition. ``markers`` shows which servers have lost their data.
     """
     sources: dict[int, list[str]] = {}
     for partition in range(map.partitions):

@@ -22,7 +22,9 @@ CACHE_POLICIES = (
     "volatile-ttl",
     "volatile-random",
 )
-"""The policies that a cache accepts. They never evict the marker: it has no lifetime, and is read all the time."""
+"""The Redis eviction policies that are allowed when the store is used as a cache. They spare the key in which a server
+keeps its own status, because that key has no TTL and is read constantly.
+"""
 
 
 def eviction_trouble(node: ProbeReply, *, strict: bool) -> str:
@@ -35,10 +37,10 @@ def eviction_trouble(node: ProbeReply, *, strict: bool) -> str:
         return ""
     if strict:
         return (
-            f"deletes acknowledged values when its memory is full (maxmemory-policy {policy}); "
-            f"set maxmemory-policy {NO_EVICTION}"
+            f"deletes stored values when its memory is full (maxmemory-policy {policy}), so acknowledged "
+            f"writes can be lost; set maxmemory-policy {NO_EVICTION}"
         )
     return (
-        f"may delete its own state when its memory is full (maxmemory-policy {policy}); set maxmemory-policy "
-        "allkeys-lru or allkeys-lfu"
+        f"may evict the key that holds its own status when its memory is full (maxmemory-policy {policy}); "
+        "set maxmemory-policy allkeys-lru or allkeys-lfu, which spare that key"
     )

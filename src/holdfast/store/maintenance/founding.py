@@ -1,18 +1,19 @@
 """Decides whether an empty server is new or has lost its data. The two cases look the same on the server. No I/O.
 
-The difference matters because a new store may be created (*founded*) only on new servers. If the store's server list is
-saved on a lock backend, a command creates the store, once. If the list is fixed in the program, the first client that
-reaches all the servers creates the store.
+The difference matters because a store may be created only on new servers. There are two ways to create one:
 
-A fixed list has a risk. If all servers lose their data, a client could create the store again, and the loss would go
-unnoticed. That must not happen to a *strict* store, which promises to keep acknowledged writes. Either of two signs
-shows that the store already existed:
+- An operator runs `holdfast store create`, once. That saves the list of servers in a central place.
+- The program has a fixed list of servers. The first client that reaches them all creates the store.
+
+The second way has a risk. If all servers lose their data, a client could create the store again and hide the loss. That
+is acceptable for a cache, but not for a store that promises to keep acknowledged writes. Such a store is not created
+again in either of these cases:
 
 - A server still has its status record (`NodeMarker`).
 - A running client remembers that the servers were in use (`NodeHistory`).
 
-Running clients check the servers about once a second. To give them time to notice a loss, a strict store is created
-only on servers that have been up for a few seconds.
+Running clients check the servers about once a second. To give them time to notice a loss, such a store is created only
+on servers that have been up for a few seconds.
 """
 
 from __future__ import annotations
@@ -25,15 +26,21 @@ from ..data.marker import EMPTY, NEW, RETURNED, SETTLE_S, NodeMarker
 from ..data.requests import ProbeReply
 
 FOUNDING_MS = int(SETTLE_S * 1000)
-"""How long the servers of a strict list must have been running before it is founded."""
+"""How many milliseconds empty servers must have been up before a client may create a new store on them. This gives
+running clients time to notice if the servers have in fact lost an existing store's data. A cache does not wait.
+"""
 
 LATELY_S = 2 * SETTLE_S
-"""In so short a time, not all nodes can lose their data and be filled again by one another."""
+"""For how many seconds a server counts as "recently seen with its data".
+
+The period is too short for all servers to lose their data and restore it from one another. So if they all claim to be
+new within it, the data is really gone.
+"""
 
 
 class NodeHistory(NamedTuple):
-    """What a client remembers about a store's servers from earlier health checks: which had their
-    data, and which missed writes.
+    """What a client remembers from earlier health checks of a store's servers. The client uses it to notice that a
+    server has lost data or missed writes.
     """
 
     # The ID that each server had when it was last seen in service. A server gets a new ID whenever it loses its data.
@@ -51,8 +58,9 @@ def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: Nod
     """Return the names of the servers that lost their data, and were then mistaken for brand-new servers
     when they rejoined the store.
     """
-    # A client that has never seen the store may register a server that lost its data as a new one. This matters only if
-    # the list of servers is fixed in the program (`is_static`), and the store must not lose writes (`strict`).
+    # With a fixed list of servers (`is_static`), any client may create the store. A newly started client
+    # could do that on wiped servers, and so hide the data loss. That is a problem only if the store promises
+    # to keep its writes (`strict`).
     if not (map.is_static and map.strict):
         return []
     served = history.served
@@ -64,20 +72,20 @@ def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: Nod
 
 
 def served_before(markers: Collection[NodeMarker], history: NodeHistory) -> bool:
-    """Return whether this replicated store has been in use before.
+    """Return whether this replicated store has been in use before. If so, an empty server has probably lost its
+    data, rather than being new.
 
-    If it has, the caller should assume that an empty server has lost its data, rather than that it is new.
-    ``markers`` are the status records now found on the servers. ``history`` is what this client has seen
-    of the servers in the past.
+    There are two kinds of evidence. ``markers`` is what the servers now report about themselves. ``history`` shows
+    whether this client has seen them in use earlier.
     """
     return bool(history.served) or any(marker.state != EMPTY or marker.began_as != NEW for marker in markers)
 
 
 def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
-    """Return how many milliseconds to wait before creating a new store on the servers in ``replies``.
+    """Return how many more milliseconds to wait before creating a new store on empty servers.
 
-    The servers must have been up for `FOUNDING_MS`. An empty server that has only just started may belong to an
-    existing store, and have lost its data in the restart.
+    A server that has only just started may belong to an existing store, and have lost its data in the restart. So every
+    server needs a minimum uptime, `FOUNDING_MS`. ``replies`` has the uptime that each one reported.
 
     ``map`` is the store's configuration. Only a strictly consistent store with a fixed list of servers has to wait. For
     any other store, the result is 0.
@@ -93,6 +101,6 @@ def begins_as(map: StoreMap, served: bool) -> str:
 
     ``served`` says whether the store has been in use before. ``map`` is the store's configuration.
     """
-    # A store that is not `strict` is only a cache, and may start over without its data. So a cache treats
-    # every empty server as new.
+    # A store that is not `strict` is only a cache, so losing data is acceptable. It need not tell a
+    # wiped server from a new one.
     return RETURNED if served and map.strict else NEW

@@ -1,9 +1,9 @@
-"""Background maintenance of a replicated store. It checks the servers' health, registers empty servers, copies data to
-them, and repairs replicas that differ.
+"""Background maintenance of a replicated store. It checks the servers' health, brings empty servers into the store,
+copies data to them, and repairs replicas that differ.
 
-Every client runs its own `StoreMaintainer`, and there is no leader. Two clients may therefore do the same work at
-once. That is harmless, because a server ignores outdated requests: those made before it last lost its data, or
-for an older list of servers.
+Every client runs its own `StoreMaintainer`, and there is no leader. Two clients may therefore do the same work at once.
+That is harmless, because servers ignore outdated requests. A request is outdated if the server has lost its data since,
+or if the list of servers has changed.
 
 Duplicate work is also rare. Each client waits for a random time before it starts. A client that copies data to a server
 also leaves a mark there, which tells the others to stay away.
@@ -51,16 +51,22 @@ from .sending import MapOutdated, send
 log = get_logger("holdfast.store")
 
 MOST_DELAY_S = 2.0
-"""The longest random delay before a maintainer begins with something that the nodes need."""
+"""The maximum random delay in seconds before a client first attempts a maintenance task, such as a repair. The delay
+makes it unlikely that several clients start the same task at once.
+"""
 
 OVERDUE_S = REPAIR_MS / 2000
-"""The longest random delay before a regular repair. The other maintainers see that one of them has done it."""
+"""The maximum random delay in seconds before a client starts a routine repair of the store. Usually the client with the
+shortest delay does the repair, and the other clients then skip it.
+"""
 
 TROUBLE = (Unavailable, OutcomeUnknown, MapOutdated)
 """Errors after which the maintenance tries again later."""
 
 AT_ONCE = (JOIN, FOUND, FORGOT, AGED, MISSED, REFRESH_MAP)
-"""Maintenance steps that are carried out without a delay, since they are short."""
+"""The maintenance steps that are short enough to run immediately. Other steps start after a random delay, so that
+clients do not duplicate the work.
+"""
 
 FOUNDING = ((JOIN, NEW), (FOUND, ""))
 """The maintenance steps that turn new servers into a store."""
@@ -71,8 +77,8 @@ class StoreMaintainer:
     those that are missing some.
     """
 
-    # `effort` is the fraction of the time that may be spent on copying data. `founds` says whether this object may
-    # initialize a new store when it finds that the servers are new.
+    # `effort` is the fraction of the time that may be spent on copying data. If the servers have never been used, this
+    # object creates the store on them. Pass `founds=False` to forbid that.
 
     def __init__(self, access: StoreAccess, *, effort: float = EFFORT, founds: bool = True) -> None:
         check_effort(effort)
@@ -82,9 +88,9 @@ class StoreMaintainer:
         self.diagnosis = Diagnosis([], {}, {}, {})
         """The result of the last check of all nodes."""
         self.replies: dict[str, ProbeReply] = {}
-        """The nodes' replies in that check."""
+        """Each server's reply to the latest health check, by server name."""
         self.silent: dict[str, Exception] = {}
-        """The errors of the nodes that did not answer in that check."""
+        """The servers that did not answer the latest health check, each with its error."""
         self._memory = ProbeMemory(access.health)
         self._due: dict[NodeNeed, float] = {}
         self._tries: Counter[NodeNeed] = Counter()
@@ -92,9 +98,9 @@ class StoreMaintainer:
         self._warnings: dict[str, str] = {}  # the last warning logged about each node or topic, to avoid repeats
 
     async def begin(self) -> None:
-        """Check all servers of the store once, when a client starts.
+        """Run the first health check of the store's servers, when a client starts.
 
-        Quick fixes are made at once, such as registering an empty server or creating the store if it is new.
+        Setup that takes little time is done right away. For example, the store is created if all its servers are new.
         """
         # Empty servers are initialized as a new store only once they have been up for a few seconds. If they have only
         # just started, wait and probe them again.
@@ -108,12 +114,17 @@ class StoreMaintainer:
             hours = unattended_ms / 3_600_000
             self._warn(
                 "",
-                f"no client has compared its nodes for {hours:.1f} hours, so deleted values may be back; "
-                f"run `{map.command('repair')}` twice an hour while no client runs",
+                (
+                    f"its replicas have not been repaired for {hours:.1f} hours, so deleted values may have "
+                    "reappeared; running clients repair them automatically, but when there are none, run "
+                    f"`{map.command('repair')}` twice an hour"
+                ),
             )
 
     async def run(self) -> None:
-        """Check all servers of the store about once a second, and carry out due maintenance."""
+        """Check the store's servers about once a second, and repair or refill those that need it.
+        Run until the client closes.
+        """
         self._runs = True
         while not self.closing:
             try:
@@ -177,8 +188,8 @@ class StoreMaintainer:
             health.probe_answered(name)
         for need in diagnosis.needs:
             if need.what in (DELIVER, MISSED):
-                # This node has missed writes, so prefer other nodes for reads. The next probe renews this if necessary.
-                # It lasts for three probe intervals, in case that probe is late.
+                # This node has missed writes, so avoid reading from it for now. Each probe extends the period if
+                # necessary. Three probe intervals leave room for a late probe.
                 health.set_aside(need.node, 3 * PROBE_S)
         for name in health.refusing.intersection(replies):
             if not replies[name].refuses:
@@ -205,9 +216,8 @@ class StoreMaintainer:
         chance = self._access.random()
         if need.detail == OVERDUE:
             return chance * OVERDUE_S
-        # Before refilling a node that lost its data, wait at least `SETTLE_S` for running writes to finish. Such
-        # a write may still count that node's earlier acknowledgement towards its quorum. A copy that began too
-        # soon could miss the write.
+        # Wait at least `SETTLE_S` before restoring a node's lost data, so that writes in progress can finish. The node
+        # may have acknowledged such a write just before the loss. A restore that began too soon could miss that write.
         return (SETTLE_S if need.what == FILL else 0.0) + chance * MOST_DELAY_S * 2.0 ** min(self._tries[need], 4)
 
     async def _try(self, need: NodeNeed) -> bool:
@@ -233,12 +243,16 @@ class StoreMaintainer:
         elif need.what == JOIN:
             await join(access, map, name, need.detail)
             log.info(
-                "store %s: node %s joins the store (kind of join: %s); it has no data yet", store, name, need.detail
+                "store %s: node %s joins the store (%s; first = new, back = lost its data, stale = data too "
+                "old); it has no data yet",
+                store,
+                name,
+                need.detail,
             )
         elif need.what == FOUND:
-            # Create a new store. Other threads may write as soon as `serve_all` has run, so first note in `_memory`
-            # that the nodes are in use. If the nodes then lose their data, this client will notice the loss, and not
-            # mistake them for new servers.
+            # Create a new store. Remember the nodes as being in use before opening them for writes,
+            # because other threads may write at once. Otherwise this client could mistake a node that lost
+            # those writes for a new one.
             new = {name: marker._replace(state=SERVING) for name, marker in self.diagnosis.markers.items()}
             self._memory.remember(new, access.now())
             await serve_all(access, map, self.diagnosis.markers)
@@ -246,8 +260,8 @@ class StoreMaintainer:
         elif need.what == FORGOT:
             await begin_again(access, map, name, incarnation, RETURNED)
             log.warning(
-                "store %s: node %s lost its data, and joined as if it were new to the store: its data will "
-                "be copied back from the other nodes",
+                "store %s: node %s lost its data, and was mistaken for a new node; its data will be copied "
+                "back from the other nodes automatically",
                 store,
                 name,
             )
@@ -291,8 +305,8 @@ class StoreMaintainer:
         """Deliver the writes that the server ``name`` missed. The server ``holder`` has kept them in the meantime."""
         map, marker = self._access.map, self.diagnosis.markers.get(name)
         if marker is not None and marker.state == SERVING:
-            # The writes that were kept for this node may not be all that it missed. So mark the node as out of date,
-            # which triggers a full comparison with the other replicas.
+            # Other servers held writes for this node while it was unavailable, but they may not have caught every one.
+            # So mark the node as out of date, which triggers a full comparison with the other replicas.
             await fall_behind(self._access, map, name, marker.incarnation)
         await self._pages(partial(deliver_page, map, holder, name))
 
@@ -321,16 +335,19 @@ class StoreMaintainer:
         # data again in the meantime.
         access, map, before = self._access, self._access.map, self.diagnosis
         if before.ages.get(name, 0) <= CLAIMED_MS:
-            # Do not refill the node now. A low age means that another client is already refilling it. A node has no age
-            # at all if it did not answer the last probe.
+            # Another client seems to be restoring this node's data already: `ages` holds the time since that client's
+            # last heartbeat. A node that did not answer the last probe has no entry, and is skipped too.
             return
         sources = to_fill(map, name, before.markers)
         if sources is None:
             command = map.command("repair", "--accept-loss")
-            advice = f"wait until the others are back, or go on with what all nodes still have ({command})"
+            advice = f"wait until the missing nodes are back, or accept that some writes may be lost ({command})"
             self._warn(
                 name,
-                f"node {name} was restarted or lost its data, and too few others have all data to fill it: {advice}",
+                (
+                    f"node {name} was restarted or lost its data, and too few intact nodes are available to "
+                    f"restore it: {advice}"
+                ),
             )
             return
         if not await claim(access, map, name, incarnation):
@@ -344,11 +361,11 @@ class StoreMaintainer:
             or access.map.origin != map.origin
         ):
             raise Unavailable(
-                f"node {name} is not filled with its data yet: while the data was being copied to it, another "
-                "node lost its data or the store's nodes were changed, so the copy has to be repeated"
+                f"copying data to node {name} has to be repeated, because another node lost its data or the "
+                "store's nodes were changed meanwhile; this happens automatically"
             )
-        # A node's age is the time since it was last known to be up to date. The refilled node is only as fresh as its
-        # sources, so give it the highest of their ages.
+        # The copied data is only as fresh as the nodes that it came from. `ages` says how long ago each of them was
+        # last known to be up to date, so take the worst case.
         oldest_ms = max((before.ages[source] for source in job.scanned), default=0)
         if await serve(access, map, name, incarnation, oldest_ms):
             log.info("store %s: node %s has its data back, and serves again", map.name, name)
@@ -370,7 +387,7 @@ class StoreMaintainer:
         return len(differing)
 
     async def _sums(self, name: str) -> Mapping[int, int]:
-        """Return the checksum of each partition on one server."""
+        """Return a checksum for each partition (group of keys) that is stored on the server ``name``."""
         sums: defaultdict[int, int] = defaultdict(int)
 
         def add_page(cursor: int) -> Operation[CopyPage]:
@@ -389,14 +406,14 @@ class StoreMaintainer:
     async def _pages(
         self, page: Callable[[int], Operation[CopyPage]], renew_claim: Callable[[], Awaitable[bool]] | None = None
     ) -> None:
-        """Work through all data on one server page by page, for example to copy it. Health checks of the store's
-        servers continue between pages.
+        """Call ``page`` for each batch of records on one server, for example to copy them. Health
+        checks continue between batches.
 
-        ``page(cursor)`` returns a generator of the requests that process one page. The optional callback
-        ``renew_claim`` tells other clients that this client is still working on the server.
+        ``page(cursor)`` returns the operation that processes the batch at ``cursor``.
+
+        ``renew_claim`` is an optional heartbeat callback, and is called regularly. It tells other clients that this
+        client is still copying data, so that they do not start the same work.
         """
-        # `renew_claim`, if given, is called regularly. It marks the server as being refilled by this client, so that
-        # other clients do not start the same work.
         claimed_at = self._access.now()
 
         async def between() -> None:
@@ -427,7 +444,8 @@ def same_incarnations(names: Iterable[str], before: Mapping[str, NodeMarker], af
 
     A server's incarnation is an id that changes whenever it loses its data.
     """
-    # `before` and `after` are the results of the two checks. Each maps a server's name to the status that it reported.
+    # `before` and `after` come from an earlier and a later health check. Each maps a server's name to
+    # the status that it reported.
     return all(
         name in before and name in after and before[name].incarnation == after[name].incarnation and counts(after[name])
         for name in names

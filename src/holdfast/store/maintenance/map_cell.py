@@ -25,8 +25,9 @@ TTL_S = 15.0
 _PROGRESS = "progress"
 
 BEGUN = 0
-"""The version (epoch) of the node list while a store is being created. Nodes may know it already, but no client may use
-the store yet."""
+"""The version number of a store's server list while the store is still being created. Clients must not use the store
+yet, even if its servers have already been set up.
+"""
 
 
 class ChangeProgress(NamedTuple):
@@ -127,7 +128,7 @@ class MapCell:
 
     @property
     def store(self) -> str:
-        """The unique ID of the key-value store, or "" if no store of this name exists yet.
+        """The key-value store's unique ID, or "" if the store has not been created yet.
 
         Each server records the ID, and refuses requests that are meant for another store.
         """
@@ -148,7 +149,7 @@ class MapCell:
         """Save ``map``, the store's list of servers, on the lock backend. During a rebalancing, ``progress`` says how
         much data has moved, and is saved too.
 
-        Raise `StaleToken` if this handle has lost its lock on the list to another process.
+        A lock protects the saved list. Raise `StaleToken` if another process has taken over that lock.
         """
         data = None if progress is None else json.dumps(progress).encode()
         await cells.put(self._session, self._opening, map.to_bytes(), [Change(_PROGRESS, data)])

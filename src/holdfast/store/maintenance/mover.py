@@ -43,7 +43,7 @@ PATIENCE_S = 30.0
 PAUSE_S = 0.5
 
 REPORT_S = 2.0
-"""How often the mover stores its progress."""
+"""How often a rebalancing saves its progress, in seconds."""
 
 TROUBLE = (Unavailable, OutcomeUnknown)
 
@@ -55,8 +55,8 @@ class MapStorage(Protocol):
 
     @property
     def map(self) -> StoreMap:
-        """The most recently saved store map, which lists the store's servers and the
-        partitions that each of them keeps.
+        """The store's configuration as it was last loaded or saved. It lists the servers, and says
+        which keys each one stores.
         """
         ...
 
@@ -165,8 +165,9 @@ class DataMover:
         """Tell the store's servers the new version number (epoch) of the list of servers, so that they refuse clients
         that still use an older list.
         """
-        # Keep trying until clients with an older list can no longer reach a read or write quorum. For that, `needed`
-        # servers in each replica set must know the new epoch. If too few answer in time, raise `Unavailable`.
+        # A server that knows the new version of the list refuses clients with an older one. Once `needed` replicas of
+        # every key know it, those clients cannot reach a quorum any more. Keep trying until then, or raise
+        # `Unavailable` when time runs out.
         needed = map.replicas - min(map.write, map.read) + 1 if map.strict else 0
         sets = _old_sets(map)
         until = self._access.now() + self._patience_s
@@ -178,8 +179,9 @@ class DataMover:
             if self._access.now() > until:
                 silent = sorted({name for names in short for name in names if name not in informed})
                 raise Unavailable(
-                    f"the change of nodes cannot continue, because {', '.join(silent)} did not answer: too "
-                    f"few nodes know the new epoch {map.epoch} (the version of the store's node list)"
+                    f"cannot continue changing the store's nodes, because {', '.join(silent)} did not answer; "
+                    f"more nodes must receive the new node list (epoch {map.epoch}), so bring them back and "
+                    "try again"
                 )
             await self._access.sleep(PAUSE_S)
 
@@ -188,7 +190,9 @@ class DataMover:
         there is no progress for too long.
         """
         until = self._access.now() + self._patience_s
-        why: HoldfastError = Unavailable("too few nodes of a partition are answering to copy its data")
+        why: HoldfastError = Unavailable(
+            "too few nodes are answering to move some of the data; check that the old and the new nodes are running"
+        )
         while pending := _moving(self._storage.map):
             try:
                 await self._move_once(pending)
@@ -198,8 +202,8 @@ class DataMover:
                 until = self._access.now() + self._patience_s
             elif self._access.now() > until:
                 raise Unavailable(
-                    "moving the data to the store's new nodes makes no progress and was stopped; continue it "
-                    f"later with `holdfast store apply`: {why}"
+                    f"moving the data to the store's new nodes makes no progress and was stopped ({why}); "
+                    "continue it later with `holdfast store apply`"
                 ) from why
             else:
                 await self._access.sleep(PAUSE_S * (0.5 + self._access.random()))
@@ -235,7 +239,9 @@ class DataMover:
             try:
                 await self._pages(partial(drop_page, map, name, partial(_keeps, map, name)))
             except TROUBLE as trouble:
-                log.info("store %s: node %s could not drop data that it no longer keeps: %s", map.name, name, trouble)
+                log.info(
+                    "store %s: node %s could not drop data that has moved to other nodes: %s", map.name, name, trouble
+                )
 
     # The following helpers are used by several steps of the rebalancing.
 
@@ -247,8 +253,8 @@ class DataMover:
 
     async def _markers(self, map: StoreMap) -> dict[str, NodeMarker]:
         markers = diagnose(map, await self._access.execute(probe(map))).markers
-        # Leave out nodes that do not know the latest list of servers yet. They still accept writes from outdated
-        # clients, which a copy made from them now would miss.
+        # Data must not be copied from a node that still has an older list of servers. Such a node accepts writes from
+        # outdated clients, and the copy could miss those writes.
         return {name: marker for name, marker in markers.items() if marker.epoch == map.epoch}
 
     async def _pages(self, page: Callable[[int], Operation[CopyPage]]) -> None:
@@ -278,11 +284,11 @@ class DataMover:
 def to_move(
     map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker], random: Callable[[], float]
 ) -> CopyJob:
-    """Return one `CopyJob` that moves the partitions (groups of keys) in ``pending`` to their new servers. The job
-    lists the source and target servers for each partition.
+    """Plan which servers to copy from and to, for each partition (group of keys) in ``pending``. Return
+    the plan as one `CopyJob`.
 
-    ``map`` has the store's old and new lists of servers. ``markers`` has the status records of the servers that
-    answered. ``random`` is the job's source of random numbers.
+    ``map`` has the store's old and new lists of servers. ``markers`` shows which servers have answered and still have
+    their data. ``random`` is passed on to the job, as its source of random numbers.
     """
     # A partition is skipped for now if too few of the servers that store it have responded.
     sources: dict[int, Sequence[str]] = {}
@@ -294,9 +300,9 @@ def to_move(
             continue
         joining = [name for name in new if name not in old]
         able = [name for name in new if counts(markers.get(name))]
-        # Normally the data is copied only to the servers that do not store this partition yet (`joining`). If one of
-        # those is unavailable, copy to all available future replicas instead (`able`). Skip the partition if they are
-        # too few for a write quorum.
+        # Normally only the servers that gain this partition (`joining`) need a copy. If one of them is unavailable, a
+        # write quorum of the new replicas must still get all the data. So copy to every new replica that is available
+        # (`able`), or skip the partition if they are too few.
         if not set(joining) <= set(able):
             if len(able) < (map.write if map.strict else 1):
                 continue

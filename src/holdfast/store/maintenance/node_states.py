@@ -1,10 +1,10 @@
-"""Functions that change the state of a server in a replicated store: register it, mark it as
-empty, or put it into service.
+"""Functions that change the state of a server in a replicated store. For example, they add a server to the store, or
+record that it has all its data again.
 
-A change is based on what the caller saw earlier, which may be outdated by now. Two checks guard against that:
+A change is based on what the caller saw earlier, which may be outdated by now. Two arguments guard against that:
 
-- ``incarnation`` is the server's ID as the caller saw it. A server gets a new ID whenever it loses its data, and
-  then ignores the change.
+- ``incarnation`` is the ID that the caller saw on the server. A server gets a new ID whenever it loses its data. It
+  ignores the change if the two IDs differ.
 - ``map`` is the list of servers that the caller has been working with. A server refuses the change
   if it knows a newer list.
 
@@ -28,7 +28,8 @@ async def join(access: StoreAccess, map: StoreMap, name: str, began_as: str) -> 
     """Make the server ``name`` a member of the store. Its state is `EMPTY` until its share of the
     data has been copied to it.
 
-    ``began_as`` is recorded as the reason why it has no data.
+    ``began_as`` records how the server starts out: as a `NEW` server, as one that `RETURNED` after losing
+    data, or with `STALE` data.
     """
     # `began_as` says why the server starts empty: `NEW` (it is a new server), `RETURNED` (it lost its data) or `STALE`
     # (its data was too old to keep).
@@ -40,12 +41,14 @@ async def serve(access: StoreAccess, map: StoreMap, name: str, incarnation: str,
     """Mark the server ``name`` as having all its data, so that clients read from it again.
     Return whether this succeeded.
 
-    A server gets a new ID whenever it loses its data. Nothing happens unless its ID is still ``incarnation``.
+    ``incarnation`` is the ID that the caller last saw on the server. The call fails if the server has lost its data
+    since then, because that changes the ID.
 
-    ``age_ms`` is the time since its data was last known to be up to date. ``access`` is the store
-    client that sends the request.
+    ``age_ms`` says how many milliseconds ago the data was last known to be up to date. It determines when the
+    next routine repair is due.
+
+    ``access`` is the store client that sends the request, and ``map`` is its list of servers.
     """
-    # `age_ms` says how many milliseconds ago the server's data was last compared with its replicas and found complete.
     return await _change(access, name, ChangeState(map.origin, incarnation, SERVING, age_ms=age_ms))
 
 
@@ -59,31 +62,39 @@ async def serve_all(access: StoreAccess, map: StoreMap, markers: Mapping[str, No
 
 
 async def fall_behind(access: StoreAccess, map: StoreMap, name: str, incarnation: str) -> bool:
-    """Record that a server has missed writes, so that clients prefer other servers until it is repaired."""
+    """Record that the server ``name`` has missed writes, so that clients prefer other servers until it is repaired.
+    Return whether this succeeded.
+
+    ``incarnation`` is the ID that the caller last saw on the server. The call fails if the server has lost its data
+    since then, because that changes the ID.
+
+    ``access`` is the store client that sends the request, and ``map`` is its list of servers.
+    """
     return await _change(access, name, ChangeState(map.origin, incarnation, BEHIND))
 
 
 async def begin_again(access: StoreAccess, map: StoreMap, name: str, incarnation: str, began_as: str) -> bool:
-    """Mark the server ``name`` as empty, so that its data is ignored until it has been refilled.
+    """Make the server ``name`` start over: clients ignore its data until it has been restored from other servers.
     Return whether this succeeded.
 
-    Nothing happens unless the server's ID is still ``incarnation``. On success, the server gets a new ID.
+    Each such fresh start gives the server a new ID. ``incarnation`` is the ID that the caller last saw, and the
+    call fails if it has changed.
 
-    ``began_as`` is recorded as the reason why the server is empty, such as `STALE` for data that is too old.
+    ``began_as`` records why the server starts over, such as `STALE` for data that is too old.
     """
     new = new_incarnation(name, began_as, random_id(access))
     return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, new))
 
 
 async def claim(access: StoreAccess, map: StoreMap, name: str, incarnation: str) -> bool:
-    """Record on the empty server ``name`` that this client is refilling it, so that other clients do not start the same
-    work. Return whether this succeeded.
+    """Record on the empty server ``name`` that this client is restoring its data, so that other clients do not start
+    the same work. Return whether this succeeded.
 
-    The call fails if the server's ID is no longer ``incarnation``. ``access`` is the store client that sends the
-    request, and ``map`` is its list of servers.
+    ``incarnation`` is the ID that the caller last saw on the server. The call fails if the server has lost its data
+    again, because that changes the ID.
+
+    ``access`` is the store client that sends the request, and ``map`` is its list of servers.
     """
-    # `incarnation` is the ID that the server had when it was found empty. The ID changes whenever the server loses its
-    # data. If it has changed, nothing is recorded and the result is False.
     return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, age_ms=0))
 
 
@@ -93,18 +104,17 @@ async def _change(access: StoreAccess, name: str, change: ChangeState) -> bool:
 
 async def accept_loss(access: StoreAccess, began_as: str = RETURNED) -> list[str]:
     """Put the store's empty servers back into service as they are, without restoring their data. Return their names.
-
     Writes that these servers had acknowledged may be lost for good.
 
-    ``access`` is the store client that sends the requests. ``began_as`` is recorded on each server as
-    the reason why it was empty.
+    ``access`` is the store client that sends the requests. ``began_as`` records how the servers start out: `RETURNED`
+    for former members that lost data, or `NEW` for new servers.
     """
-    # Pass `began_as=NEW` only for servers that have never been in the store. Other clients may remember a former
-    # member. If it claims to be new, they conclude that it has lost its data, and mark it as empty again.
+    # Pass `began_as=NEW` only for servers that have never been in the store. If a server that other clients already
+    # know shows up as new, they assume that it was wiped. They would then take it out of service again.
     map = access.map
     for name, reply in (await access.execute(probe(map))).items():
-        # A server without a status record has to join before its state can be changed. Do not wait for background
-        # maintenance to do that: with a fixed list of servers, it acts only once all of them answer.
+        # A server with no `marker` is not a member of the store yet, and would refuse the state change below. So add it
+        # now. Background maintenance might not do that while any other server is down.
         if reply.marker is None:
             await join(access, map, name, began_as)
     diagnosis = diagnose(map, await access.execute(probe(map)))

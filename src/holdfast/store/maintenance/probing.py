@@ -70,8 +70,8 @@ class ProbeMemory:
 
     def __init__(self, health: NodeHealth) -> None:
         self._health = health
-        # Maps each node to `(incarnation, time)` from the last probe that found it in service, rather than empty. The
-        # incarnation is an ID that changes whenever the node loses its data.
+        # Maps each node to its ID and the time, from the last probe that found the node with its data intact. A node
+        # gets a new ID whenever it loses its data.
         self._served: dict[str, tuple[str, float]] = {}
         self._policies: dict[str, str] = {}
         self._settings_at = -math.inf
@@ -90,9 +90,9 @@ class ProbeMemory:
         return {name: reply._replace(evicts=self._policies.get(name, "")) for name, reply in replies.items()}
 
     def remember(self, markers: Mapping[str, NodeMarker], now: float) -> None:
-        """Record which servers were in service at the time ``now``, as opposed to empty and waiting for data.
+        """Remember which servers had their data intact at the time ``now``, so that a later data loss can be noticed.
 
-        ``markers`` maps each server to the status record that it reported.
+        ``markers`` maps each server to the status that it reported.
         """
         self._served.update({name: (marker.incarnation, now) for name, marker in markers.items() if counts(marker)})
 
@@ -101,13 +101,14 @@ class ProbeMemory:
         return {name: incarnation for name, (incarnation, _) in self._served.items()}
 
     def history(self, map: StoreMap, now: float) -> NodeHistory:
-        """Return what this client has observed of the servers in ``map``, as of the time ``now``.
+        """Return a `NodeHistory` that sums up what this client has seen of the store's servers, as of the time ``now``.
 
-        The result says which servers were recently seen working with their data intact. It also says how long ago each
-        server last failed to store a write.
+        It says which servers recently had their data intact, and how long ago each one last missed a write. ``map`` is
+        the store's list of servers.
         """
         lately = {name for name, (_, at) in self._served.items() if now - at < LATELY_S}
-        # For a `strict` store, count only the writes that a node refused. A cache reads each key from a single node, so
-        # it has to be more careful. It also counts unconfirmed writes, such as those lost with a broken connection.
+        # Decide when a node counts as having missed a write. In a store with overlapping quorums (`strict`), it must
+        # have refused one. Any other store is a cache that reads from a single node, so it must be more careful. There,
+        # an unconfirmed write is enough.
         missed_s = self._health.refused_s if map.strict else self._health.missed_s
         return NodeHistory(self.incarnations, lately, {name: missed_s(name) * 1000 for name in map.servers})

@@ -3,11 +3,12 @@
 A page of keys is read from one server. All servers involved report which version of each key they have. A record is
 then sent only to those that lack it. So each record is sent once, however many servers are scanned.
 
-A copy must not look like a new write, so it keeps its version. It also carries the highest *fence* found on any
-replica. A fence is the minimum version that a server accepts for writes to the key.
+A copy must not look like a new write, so it keeps its version. Servers may also have a minimum version for writes to a
+key, called its *fence*. The copy carries the highest fence found on any replica.
 
-One case needs more than a copy: the newest value is on too few servers, and its version is below a fence. That write
-may never have been confirmed. `settle` then writes the key again through a quorum, so that all later reads agree.
+Sometimes copying is not enough. Suppose that only a few servers have the newest value, and its version is below a
+fence. That write may never have been confirmed. The function `settle` then writes the key again to a quorum, with a new
+version. After that, all reads agree.
 """
 
 from __future__ import annotations
@@ -39,13 +40,15 @@ from .sending import MapOutdated, checked, send, send_all
 T = TypeVar("T")
 
 PAGE = 250
-"""The number of records on a page. A Redis server is busy with so many for less than a millisecond."""
+"""How many records to read per request when scanning a server. Redis handles this many in less than a millisecond."""
 
 ROUND_BYTES = 1 << 20
-"""About how many bytes of values are sent in one round."""
+"""The approximate size limit in bytes for one batch of values that is copied between servers."""
 
 FIRST_VALUES, MOST_VALUES = 8, 128
-"""How many values are sent in the first round of a page, when their sizes are unknown, and in any round at most."""
+"""The initial and the maximum number of values per batch when copying data between servers. The first batch is small,
+because the sizes of the values are not known yet.
+"""
 
 TRIES = 5
 """How often `settle` tries before it gives up."""
@@ -88,8 +91,10 @@ class CopyPage(NamedTuple):
 
 
 def copy_page(job: CopyJob, name: str, cursor: int) -> Operation[CopyPage]:
-    """Scan one page of records on the server ``name``, starting at ``cursor``, and copy each record to the target
-    servers of ``job`` that lack it.
+    """Scan one page of records on the server ``name``, starting at ``cursor``, and copy each record
+    to the servers that lack it.
+
+    ``job`` is the plan of a repair or rebalancing. It says which servers should receive which keys.
     """
     scanned: ScanReply = yield from send(name, ScanRecords(cursor, PAGE))
     keys = sorted({key for key, _ in scanned.records if name in job.sources.get(key.partition, ())})
@@ -225,7 +230,8 @@ def settle(map: StoreMap, key: RecordKey, targets: Sequence[str], random: Callab
 
     ``map`` says which servers store the key. ``random`` supplies random numbers for the new version.
     """
-    # Raises `Unavailable` if too few nodes answer, or if concurrent writes to the key defeat every attempt.
+    # Raises `Unavailable` if too few nodes answer, or if other clients keep writing the key so that the
+    # repair cannot get through.
     sets = map.sets(key.partition)
     names = sorted({name for kept in sets for name in kept})
     heads = yield from send_all({name: [ReadRecords([key], heads=True)] for name in names})
@@ -262,10 +268,12 @@ def _replies(answers: Mapping[str, Any], kind: type[T]) -> dict[str, T]:
 
 
 def _enough(map: StoreMap, sets: Sets, targets: Iterable[str], states: Mapping[str, str]) -> bool:
-    """Return whether enough nodes have accepted a request to repair one key.
+    """Return whether enough servers have accepted a request to repair one key.
 
-    All nodes in ``targets`` must have accepted it. Each replica set in ``sets`` also needs a write quorum. ``states``
-    maps each node that accepted to its state, such as SERVING.
+    Every server in ``targets`` must have accepted it, and so must a write quorum of the key's replicas. ``sets`` holds
+    those replicas: one group, or two while the key is being moved. ``map`` gives the quorum size.
+
+    ``states`` has an entry for each server that accepted. The entry shows whether that server has lost its data.
     """
     # Nodes that have lost their data do not count towards a quorum.
     voted = {name for name, state in states.items() if _has_vote(state)}
@@ -306,7 +314,8 @@ def deliver_page(map: StoreMap, holder: str, name: str, cursor: int) -> Operatio
 
 
 def drop_page(map: StoreMap, name: str, keeps: Callable[[int], bool], cursor: int) -> Operation[CopyPage]:
-    """Delete the records that the server ``name`` should no longer store, from the page that starts at ``cursor``.
+    """Scan one batch of records on the server ``name``, starting at ``cursor``, and delete those
+    that no longer belong there.
 
     A record is deleted if ``keeps`` returns False for its partition (group of keys). ``map`` is the
     store's current list of servers.

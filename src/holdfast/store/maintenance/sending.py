@@ -23,7 +23,7 @@ from ..data.requests import (
 )
 
 WITHIN_S = 3.0
-"""How long a node has to answer a request of the maintenance."""
+"""The timeout in seconds for a request that background maintenance sends to a server."""
 
 
 class MapOutdated(HoldfastError):
@@ -57,10 +57,10 @@ def send(name: str, request: NodeRequest) -> Operation[Any]:
 
 
 def checked(name: str, answer: Any) -> Sequence[Any]:
-    """Check the ``answer`` of the server ``name`` to a batch of requests, and return it unchanged.
+    """Return ``answer`` unchanged if it shows that a batch of requests succeeded. Otherwise raise an error.
 
-    ``answer`` is a list of replies, or an exception. Raise an error if it is an exception, or if the
-    server refused any request.
+    ``answer`` is either a list with one reply per request, or the exception from a failed call. A refused request
+    counts as a failure too. ``name`` is the server that was asked, for the error message.
     """
     # The error is `Unavailable` if the node failed or lost its data, `MapOutdated` if it knows a newer list of the
     # store's nodes, and `Misuse` if it belongs to another store.

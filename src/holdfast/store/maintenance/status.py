@@ -15,7 +15,7 @@ from .maintainer import StoreMaintainer
 from .map_cell import ChangeProgress
 
 UNMARKED = "lost its memory, or is new"
-"""The state of a server that answers, but has no valid marker of the store."""
+"""The state that the status report shows for a server that answers, but has not joined the store since it started."""
 
 
 class NodeStatus(NamedTuple):
@@ -73,15 +73,19 @@ class StoreStatus(NamedTuple):
         if map.strict and any(node.evicts for node in self.nodes):
             return "Acknowledged writes can be lost, since nodes delete keys when their memory is full."
         if not map.strict:
-            return "A cache: a value may be lost with its nodes, and a read may return an older one for some seconds."
+            return (
+                "A cache: a value may be lost when its nodes fail, and a read may return an outdated value for "
+                "some seconds."
+            )
         promise = (
-            f"No acknowledged write is lost while fewer than {map.write} of the {map.replicas} nodes of a key lose "
-            "their data at a time. If more do, the store is unavailable until you accept the loss."
+            f"Each key is stored on {map.replicas} nodes. No acknowledged write is lost while fewer than "
+            f"{map.write} of them lose their data at a time. If more do, the store is unavailable until you "
+            "accept the loss with `holdfast store repair --accept-loss`."
         )
         if map.is_static and not all(node.synced for node in self.nodes):
             promise += (
-                " If all nodes lose their data while no client runs, nobody notices, and the next client begins "
-                "with an empty store."
+                " If all nodes lose their data while no client is running, the loss goes undetected, and the "
+                "next client begins with an empty store."
             )
         return promise
 
@@ -114,8 +118,7 @@ def unready_nodes(maintainer: StoreMaintainer, map: StoreMap) -> dict[str, str]:
 
     This is for rolling restarts. It is safe to stop the next server only when the result is empty.
     """
-    # `maintainer` must have completed a health check of the servers already. An empty result means that any one
-    # server can safely be stopped.
+    # This uses the results of the latest health check, so the background worker `maintainer` must have run one already.
     diagnosis, replies = maintainer.diagnosis, maintainer.replies
     missed = {node for reply in replies.values() for node in reply.hinted}
     found: dict[str, str] = {}
@@ -133,7 +136,7 @@ def unready_nodes(maintainer: StoreMaintainer, map: StoreMap) -> dict[str, str]:
             found[name] = "was restarted, and has not joined the store again yet"
         elif marker.state == EMPTY:
             fillable = to_fill(map, name, diagnosis.markers) is not None
-            found[name] = "gets from the other nodes what it may lack" if fillable else _lost(map)
+            found[name] = "is having its data restored from the other nodes" if fillable else _lost(map)
         elif marker.state != SERVING or name in missed:
             found[name] = "gets the writes that it missed"
     return found
@@ -141,7 +144,10 @@ def unready_nodes(maintainer: StoreMaintainer, map: StoreMap) -> dict[str, str]:
 
 def _lost(map: StoreMap) -> str:
     accept = map.command("repair", "--accept-loss")
-    return f"may lack writes, and too few other nodes have them; to go on with what is left: {accept}"
+    return (
+        "may have lost writes, and too few intact nodes are available to restore them; to accept the loss, run: "
+        f"{accept}"
+    )
 
 
 def _node_status(maintainer: StoreMaintainer, map: StoreMap, name: str, server: Server) -> NodeStatus:

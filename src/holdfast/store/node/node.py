@@ -63,8 +63,13 @@ from ..data.requests import (
 )
 
 RECORDS, ITSELF, TURNS, HINTS = "records", "node", "turns", "hints:"
-"""The spaces of a node's storage: its records, its marker, the turns of clients, and one space for the hints for each
-other node."""
+"""The namespaces in a store server's local storage:
+
+- `RECORDS`: the users' keys and values.
+- `ITSELF`: the server's own status.
+- `TURNS`: the queues of clients that are waiting to update a key.
+- `HINTS`, followed by another server's name: writes that the other server missed, held here for later delivery.
+"""
 
 _MARKER = b"node"
 _SUM_BITS = 48
@@ -277,8 +282,9 @@ class StoreNode:
         """Check that a request is meant for the store that this server belongs to, and that its sender's list of the
         store's servers is not outdated.
         """
-        # Return a `NodeRefusal` if the check fails, and otherwise this server's status record. If the sender has a
-        # newer list of servers, first save that list's version number (`epoch`) in the record.
+        # Return a `NodeRefusal` if the request must be rejected. Otherwise return `marker`, the record in
+        # which this server keeps its own status. If the request has a newer version of the server list
+        # (`epoch`), save that version first.
         data = self._storage.get(ITSELF, _MARKER)
         if data is None:
             return NodeRefusal(UNKNOWN_NODE)

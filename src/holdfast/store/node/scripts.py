@@ -128,9 +128,9 @@ def _script(body: str) -> Script:
     return Script(_NUMBERS, _BASE, body)
 
 
-# The comment above each of the following Lua scripts describes its normal reply. Two other replies are possible. {'-',
-# why, detail} means that the server refuses the request, and has the fields of a `NodeRefusal`. {'L', data} means that
-# the script found `data` in the format of another release of holdfast.
+# The comment above each of the following Lua scripts describes its normal reply. A script may instead refuse the
+# request by returning {'-', why, detail}, which becomes a `NodeRefusal`. If it finds data in the format of another
+# holdfast release, it returns {'L', data}.
 
 # This is the fast path of the script `WRITE_RECORDS`. It handles only the most common request, an ordinary write of one
 # value, and lets all others fall through. It runs before the script's Lua helper functions are defined, because
@@ -159,14 +159,15 @@ if #KEYS == 2 and string.byte(ARGV[3], 2) == 0 then
 end
 """
 
-# This script stores records on a node.
-# KEYS: the node's status record, then the Redis key of each record to write.
-# ARGV: the store's ID, the version of its node list, then the new records in the same order.
-# Reply: the node's state, and a string with one letter per record:
-#   "k": the record was stored.
-#   "n": the node already has a newer one.
-#   "f": the record's version is below the minimum that the node accepts for this key (the fence).
-# For each "n" or "f", the reply also has the highest version that the node knows for the key.
+# This script writes versioned values (records) to one Redis server of a replicated store.
+# KEYS: the key in which the server keeps its own status, then the key of each record to write.
+# ARGV[1], ARGV[2]: which store the client means, and which version of that store's server list it has.
+# Further ARGV: the new records, in the order of their keys.
+# Reply: the server's state, such as "serving", and a string with one letter per record:
+#   "k": stored.
+#   "n": not stored, because the server already has a newer record.
+#   "f": refused, because the server has promised to accept only higher versions of this key.
+# For each "n" or "f", the reply also has the highest version that the server knows for the key.
 WRITE_RECORDS = Script(
     _NUMBERS,
     _PLAIN_WRITE,
@@ -313,9 +314,9 @@ end
 return reply
 """)
 
-# This script adds a server to the key-value store, by writing a status record on that server. KEYS[1] is the key of the
-# record. The arguments are the store's ID, the version of the store's server list, the server's initial state, and an
-# ID that changes whenever the server loses its data. The script returns the status record.
+# This script makes the Redis server that runs it a member of a replicated store. It does so by writing the server's
+# status record, at KEYS[1], and returns that record. The arguments are the store's ID, the version of its server list,
+# the server's initial state, and a new ID for the server.
 JOIN = _script(r"""
 local data, epoch, compared = call('GET', KEYS[1]), ARGV[2], string.format('%.0f', milliseconds())
 if data then

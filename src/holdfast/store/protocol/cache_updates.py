@@ -1,16 +1,16 @@
-"""Read-modify-write updates, such as incrementing a number, for a store that is a cache or
-has only one replica. No I/O.
+"""Read-modify-write updates, such as incrementing a number, for a store that cannot order them by quorum. That is the
+case if the store is configured as a cache, or has only one replica. This module does no I/O.
 
-Such a store cannot use quorums to order concurrent updates. Instead, the key's first replica decides which update wins.
+The replicas of each key have a fixed order. The first one acts as the key's primary, and decides which update wins.
 
-A client reads the key, and sends the new value to that replica with the next version number. The write also
-tells the replica to accept only later version numbers from then on. So if several clients have read the same
+A client reads the key, and sends the new value to the primary with the next version number. The write also
+tells the primary to accept only later version numbers from then on. So if several clients have read the same
 value, only the first write succeeds. The other clients read again and retry. Each accepted write is then copied
 to the key's other replicas.
 
-If the first replica does not answer for a second, the next one stands in until it is back. For a few seconds after a
-replica fails or returns, clients may disagree about which one decides. Two concurrent updates may then go to different
-replicas, and both may be accepted.
+If the primary does not answer for a second, the next replica stands in until it is back. For a few seconds after a
+replica fails or returns, clients may disagree about which one is the primary. Two concurrent updates may then go to
+different replicas, and both may be accepted.
 """
 
 from __future__ import annotations
@@ -28,18 +28,28 @@ from .read_poll import QuorumPoll, ReadPoll
 from .write_polls import WritePoll
 
 FIRST_WAIT_S = 1.0
-"""How long an operation tries to reach the first node of a key before it takes the next one. A node that is only slow
-must remain the first one, because two clients could write to different nodes otherwise."""
+"""How many seconds an update waits for a key's primary replica before it fails over to the next one.
+
+A replica that is merely slow must not cause a failover. Otherwise two clients could send conflicting
+updates to different replicas.
+"""
 
 PATIENCE = 20
-"""How many times as long as usual one try waits for a node that has to answer. Nodes that are down refuse at once."""
+"""The factor by which the usual timeout is multiplied for requests to a key's primary replica. A long timeout costs
+little, because a server that is down refuses the connection at once.
+"""
 
 QUICK_TRIES = 4
-"""How often a client that came second tries again at once. After that it pauses before each try."""
+"""How many attempts an update makes without pausing when other clients keep changing the same key. After that, it
+pauses before each attempt.
+"""
 
 WRITER_SHIFT = 26
-"""Makes the writer of a change a small number. A plain write with the same counter then has the higher stamp, so that a
-change cannot replace it unseen. The writer stays above those of imported values."""
+"""How many bits to shift off the random tie-breaker (writer ID) in the version of a read-modify-write update.
+
+A concurrent plain write may get the same version except for the tie-breaker, and the higher one wins. The shift makes
+the update lose, so it cannot overwrite a value that it never read. The update still wins against an imported value.
+"""
 
 
 def update(
@@ -48,11 +58,13 @@ def update(
     """Read ``key``, compute a new value with the function ``change``, and write it. Retry if another client
     changes the key in between.
 
-    One replica decides between concurrent updates. This is for stores that cannot use a quorum for that, such as
-    caches. ``run`` sends the requests and keeps track of the deadline.
+    All clients send their updates of a key to the same replica, which accepts only one of any conflicting updates. So
+    this works without quorums, as a cache requires.
+
+    ``run`` sends the requests and keeps track of the deadline.
     """
-    # `change(record, version)` gets the key's newest record and the next version, and returns the new record. It may be
-    # called several times. If `change` returns None, nothing is written, and the result is None.
+    # `change` is called with the key's newest record and the version to use, and returns the new record. It may be
+    # called several times. If it returns None, nothing is written, and this function returns None too.
     tries = 0
     while True:
         first, records = yield from _read_copies(run, key)
@@ -116,14 +128,17 @@ def _write_to(run: OperationRun, name: str, key: RecordKey, record: Record) -> O
     poll = _NodeWrite(name, key, record)
     yield from run.settle(poll)
     if poll.accepted is None or (poll.unknown and not poll.accepted):
-        raise run.failed(OutcomeUnknown, "it may or may not be written, since a node did not answer", poll)
+        raise run.failed(
+            OutcomeUnknown, "the value may or may not have been written, since a node did not answer", poll
+        )
     return poll.accepted
 
 
 class _CopiesPoll(ReadPoll):
     """A read of one key from all servers that keep it."""
 
-    # The read needs a reply from the first server in `names`, and waits only briefly for the others.
+    # The first server passed to the constructor is the one that orders updates of the key. So this read must get that
+    # server's reply, and waits only briefly for the others.
 
     hedges = False
 
@@ -166,8 +181,8 @@ class _CopiesPoll(ReadPoll):
 class _NodeWrite(QuorumPoll):
     """A write of one value to one server."""
 
-    # `patience` multiplies the usual timeout. A long timeout avoids sending the write twice, because the second reply
-    # might not show whether the first attempt had succeeded.
+    # `patience` multiplies the usual timeout. Waiting longer is better than sending the write again. If a repeated
+    # write is refused, the client cannot tell whether the original was stored.
     patience = PATIENCE
 
     def __init__(self, name: str, key: RecordKey, record: Record) -> None:
@@ -182,8 +197,8 @@ class _NodeWrite(QuorumPoll):
 
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
-        # If the list of nodes (`map`) has changed since the first attempt, this node may no longer be the right one for
-        # the key. So end the write as if it had been refused. Otherwise the outcome is still open (None).
+        # The outcome is unknown (None) until the node answers. But if the list of nodes (`map`) has changed since the
+        # first attempt, the key may now belong to another node. In that case, end the write as refused (False).
         self.accepted = None if self._began_with in (None, map) else False
         self._began_with = self._began_with or map
 
@@ -217,8 +232,8 @@ class _CopyPoll(WritePoll):
     It counts the replicas' acknowledgements, including that first one.
     """
 
-    # `first` is the server that has already accepted the record. If the store requires only one acknowledgement per
-    # write, the replies of the other servers are not awaited.
+    # An update is sent to one replica, `first`, before all others. That replica has stored `record` by now, which
+    # counts as one acknowledgement. If the store requires only one, the other replies are not awaited.
 
     def __init__(self, key: RecordKey, record: Record, first: str) -> None:
         super().__init__([(key, record)])

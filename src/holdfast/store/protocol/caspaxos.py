@@ -5,16 +5,16 @@ it when servers have refused that write as outdated.
 
 An operation has two phases:
 
-- Prepare: the client picks a new version number. A write quorum of servers promises to refuse writes with a lower one.
-  This minimum is called the key's *fence*. The servers also return their records of the key.
+- Prepare: the client picks a new version number, called the key's *fence*. A write quorum of servers promises to refuse
+  writes with a lower version. The servers also return their records of the key.
 - Write: the client writes with exactly that version number. So its write comes directly after the newest of those
   records. An older write that has not reached a quorum yet can no longer reach one.
 
-A refused write may still be stored on some servers, and a later operation may pick it up from there. So a retry first
-compares the key's newest record with the refused write:
+A refused write may still be stored on some servers, and a later operation may pick it up from there. So a retry runs
+the prepare phase again, and compares the newest record with the refused write:
 
 - If they are the same, the write has succeeded after all.
-- If the record is older, the write has no quorum, and will never get one.
+- If the record is older, the write has not reached a quorum. The new fence keeps it from ever reaching one.
 - If the record is newer, it is impossible to tell whether the write took effect.
 """
 
@@ -79,8 +79,8 @@ class ConditionalWrite:
             return False
         if self._tried and newest.stamp > self._tried[-1]:
             raise OutcomeUnknown(
-                "another client wrote the key at the same time, so the outcome of this write is unknown: the "
-                "value was either overwritten, or never written"
+                "another client wrote the key at the same time, so the outcome of this write is unknown: "
+                "this client's value was either overwritten, or never written"
             )
         self.conflict = self.expects is not None and not self.expects(newest)
         return not self.conflict
@@ -90,7 +90,10 @@ def read(run: OperationRun, key: RecordKey, highest: WriteStamp, token: int | No
     """Read the newest record of ``key`` from a quorum of the store's servers, using the CASPaxos consensus protocol.
 
     ``run`` sends the requests and keeps track of the deadline. ``highest`` is the highest version seen for the key so
-    far. Raise `StaleToken` if the key was already used with a fencing token higher than ``token``.
+    far. The protocol picks its proposal number above it.
+
+    ``token`` is the fencing token of the caller's lock, if any. Raise `StaleToken` if a later lock holder has
+    already read or written the key.
     """
     # A read with a fencing `token` must lock out earlier lock holders. So if the record has a different token, it is
     # written back with this one. From then on, writes with a lower token are refused.
@@ -119,11 +122,10 @@ def write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest: 
     """Perform the conditional write ``change`` on ``key``, using the CASPaxos protocol. Nothing is written unless the
     key's newest value meets the condition.
 
-    ``run`` sends the requests and keeps track of the deadline. ``highest`` is the highest
-    version seen for the key so far.
+    If the write has a fencing token, raise `StaleToken` if a later lock holder has already read or written the key.
 
-    ``change`` may carry the fencing token of a lock. Raise `StaleToken` if a later lock
-    holder has already used the key.
+    ``run`` sends the requests and keeps track of the deadline. The write gets a version above ``highest``,
+    the highest one seen so far.
     """
     try:
         return (yield from _write(run, key, change, highest))

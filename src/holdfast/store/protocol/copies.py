@@ -1,12 +1,14 @@
 """Imports values into a replicated store, for example from an export file, while clients keep using the store. No I/O.
 
-An imported value must not overwrite a client's write, even a concurrent one. Two concurrent writes can get the same
-version number except for its last part, the writer ID. The higher ID then wins. Imports always use lower IDs than
-clients, so the client wins. A low ID also marks the value as imported, so a later import may replace it.
+An imported value must not overwrite a client's write, even a concurrent one. Ties between concurrent writes are
+broken by a number in each write's version, the *writer ID*. The higher ID wins. Imports always use lower IDs than
+clients, so the client wins.
 
-Each import picks its low ID at random. A fixed ID would be unsafe, because an import may not see a value left by
-an earlier, interrupted import. Two different values could then get the same version. Reads and replica repair
-would take them for equal.
+A low ID also shows that a value was imported. A later import may replace such a value.
+
+Each import picks its ID at random. With a fixed ID, two imports could give different values the same version. That
+could happen if the second import does not see what an interrupted one left behind. Reads and repairs compare only
+versions, so they would never notice the difference.
 """
 
 from __future__ import annotations
@@ -19,21 +21,28 @@ from ..data.requests import Operation
 from .polling import OperationRun
 
 WRITTEN, SAME, KEPT = "written", "same", "kept"
-"""What became of a copy: it was written; the store had the same value; or it kept another value, or a deletion."""
+"""The possible outcomes of importing one key:
+
+- `WRITTEN`: the imported value was stored.
+- `SAME`: the store already had that value.
+- `KEPT`: the key was left alone, for example because a client had written or deleted it.
+"""
 
 SAME_EXPIRY_MS = 2000
-"""How much two lifetimes may differ and still count as the same, since another server tells only what is left."""
+"""How many milliseconds an imported key's expiry time may differ from the stored one and still count as unchanged. A
+Redis server that keys are imported from reports only their remaining TTL, so the computed expiry time is never exact.
+"""
 
 
 class CopyRules(NamedTuple):
     """The options for importing values into a store, which say what existing data the import may overwrite."""
 
     replace: bool = False
-    """Whether it replaces values that clients have written."""
+    """Whether the import may overwrite values that applications have written to the store."""
     revive: bool = False
-    """Whether it replaces deletions by clients, and values that have expired."""
+    """Whether the import may bring back keys that have been deleted from the store, or have expired there."""
     dry: bool = False
-    """Whether nothing is written at all. The outcomes are those that a real copy would have now."""
+    """Whether this is a dry run. The import then writes nothing, and only reports what it would do with each key."""
 
 
 def copy_in(
@@ -41,12 +50,13 @@ def copy_in(
 ) -> Operation[list[str]]:
     """Import values into the store, for example from an export file, and return the outcome for each.
 
-    Each of the ``copies`` is a key, a value, and an expiry time in milliseconds. Keys that the store's clients
-    have written or deleted are skipped, unless ``rules`` allows replacing them. ``run`` sends the requests and
-    keeps track of the deadline.
+    ``copies`` is a list of ``(key, value, expires_ms)`` tuples. Keys that applications have written or deleted are
+    skipped, unless the import options in ``rules`` allow overwriting them.
+
+    ``run`` is the operation in progress. It sends the requests and keeps track of the deadline.
     """
-    # A value of None in `copies` asks to delete the key. The key is deleted only if its current value was imported too.
-    # A value that a client wrote is never deleted.
+    # This function imports `copies`, in which a value of None means "delete this key". That deletes only a value from
+    # an earlier import, never one that a client wrote.
     found = yield from run.read([key for key, _, _ in copies])
     now_ms, writer = run.context.wall_ms(), copy_writer(run.context.random())
     outcomes: list[str] = []

@@ -24,10 +24,14 @@ from ..transport.node_health import NodeHealth
 from .register import RegisterProtocol
 
 MISSED: Final[Any] = object()
-"""The result of a fast read that did not succeed."""
+"""A sentinel meaning that reading a key from a single replica has failed. The caller must then do a regular read."""
 
 MOST_MARKERS = 64
-"""The most markers that are remembered as valid. Each node has one, and gets a new one every few minutes."""
+"""The size limit of the cache of server status records that have already been checked.
+
+Every read reply includes the server's status record, and the cache saves parsing it each time. A limit is needed
+because each server's record changes every few minutes.
+"""
 
 
 class FastReads:

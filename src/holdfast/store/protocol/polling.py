@@ -25,15 +25,21 @@ from .write_polls import FencePoll, KeyedRecord, VoteCount, WritePoll
 FIRST_PAUSE_S, MOST_PAUSE_S = 0.004, 0.1
 
 LONGER = 1.5
-"""How much longer each try waits than the one before. Otherwise a slow node would never answer in time."""
+"""The factor by which a request's timeout grows with each retry. With a fixed timeout, a slow server
+might never answer in time.
+"""
 
 NO_REQUESTS: NodeRequests = {}
 
 TRIAL_EVERY_S, TRIAL_S = 1.0, 0.1
-"""How often a client that fails fast tries nodes again that did not answer, and for how long."""
+"""The interval and the timeout, in seconds, for testing whether servers that are down have come back. They apply only
+with the store's option ``fail_fast``.
+"""
 
 PARTLY_S = 0.5
-"""How long a client that fails fast tries a key that has such nodes, but also enough others."""
+"""The timeout in seconds for an operation when some of a key's servers are known to be down, but enough for a quorum
+remain. It applies only with the option ``fail_fast``.
+"""
 
 
 class PollingContext:
@@ -56,9 +62,13 @@ class PollingContext:
         self.random = random
         self._fail_fast = fail_fast
         self.given_up: frozenset[str] = frozenset()
-        """The nodes that have not answered since an operation waited in vain; always empty without ``fail_fast``."""
+        """The servers that count as down: they were failing when an operation timed out, and have not answered since.
+        They are tracked only if the store's option ``fail_fast`` is set.
+        """
         self.passed_over: frozenset[str] = frozenset()
-        """The nodes that have not answered since `cache_updates` tried in vain to use them first."""
+        """The servers to skip when choosing a key's primary replica for a read-modify-write update. A server is added
+        when it fails to answer as the primary, and removed when it answers again.
+        """
         self._trials_fail = False
         self._trial_at = 0.0
 
@@ -74,20 +84,21 @@ class PollingContext:
             self.given_up = frozenset(name for name in self.map.servers if not self.health.is_well(name))
 
     def try_s(self, keys: Iterable[RecordKey], needed: int) -> float | None:
-        """Return a shortened timeout in seconds for an operation on ``keys``, if some of their servers have stopped
-        answering. Return None if the normal timeout applies.
+        """Return a shorter timeout in seconds for an operation on ``keys``, if some of their servers are known to be
+        down. Otherwise return None.
 
-        The operation requires ``needed`` servers for each key. If fewer than that still answer, the timeout is shorter
-        still. A result of 0 means that the operation should fail at once.
+        ``needed`` is the quorum size. If a key has fewer working servers than that, the operation gets only a moment to
+        see whether they are back. The result may then be 0, which means "fail at once".
         """
-        # Servers that have answered again no longer count as down (`given_up`).
+        # `given_up` holds the servers that count as down. Remove those that have recovered.
         self.given_up = frozenset(name for name in self.given_up if not self.health.is_well(name))
         sets = [names for key in keys for names in self.map.sets(key.partition)] if self.given_up else []
         if all(len(set(names) - self.given_up) >= needed for names in sets):
-            # Every key has enough working servers. Shorten the timeout only if one of its other servers is down.
+            # Every key can still reach a quorum. Use the normal timeout if none of the servers involved is down,
+            # and a shorter one otherwise.
             return None if all(map(self.given_up.isdisjoint, sets)) else PARTLY_S
-        # Too many servers are down, so allow only a short trial to see whether they are back. Once a trial has failed,
-        # allow only one every `TRIAL_EVERY_S` seconds. Other operations get a timeout of 0, and fail at once.
+        # Too many servers are down for a quorum. Give the operation just enough time to test whether they are back. If
+        # such tests keep failing, run only one every `TRIAL_EVERY_S` seconds, and fail all other operations at once.
         if self._trials_fail:
             if self.health.now() < self._trial_at:
                 return 0.0
@@ -119,8 +130,8 @@ class PollingContext:
         """Return a copy of ``record`` that has the same value but the newer version ``stamp``, for writing that
         value to the servers again.
         """
-        # A record without a value marks a deleted key. Servers keep it for a fixed period, counted from `expires_ms`.
-        # Restart that period now, so that it ends at the same time on all servers.
+        # A record without a value is a tombstone, and its `expires_ms` holds the time of the deletion. Servers purge it
+        # a fixed period after that time. Set the time to now, so that they all purge it together.
         expires_ms = self.wall_ms() if record.value is None else record.expires_ms
         return Record(stamp, record.value, expires_ms, stamp)
 
@@ -157,9 +168,11 @@ class OperationRun:
         return poll.found
 
     def write(self, records: Sequence[KeyedRecord]) -> Operation[list[VoteCount]]:
-        """Write values. Return for each whether a quorum of its servers has accepted it.
+        """Write ``records`` to their replicas. Return one vote count per record, which shows
+        whether a quorum accepted it.
 
-        If too few servers answer, raise `Unavailable` if certainly nothing was written, else `OutcomeUnknown`.
+        Raise `OutcomeUnknown` if too few servers answer. If it is certain that nothing was written,
+        raise `Unavailable` instead.
         """
         self.check_reachable((key for key, _ in records), self.context.map.write)
         poll = WritePoll(records)
@@ -167,7 +180,9 @@ class OperationRun:
         if not poll.settled:
             if all(votes.nowhere for votes in poll.votes):
                 raise self.failed(Unavailable, "nothing was written, since no node accepted it", poll)
-            raise self.failed(OutcomeUnknown, "it may or may not be written, since too few nodes confirmed it", poll)
+            raise self.failed(
+                OutcomeUnknown, "the value may or may not have been written, since too few nodes confirmed it", poll
+            )
         return poll.votes
 
     def write_back(self, records: Sequence[KeyedRecord]) -> Operation[list[VoteCount]]:
@@ -179,8 +194,8 @@ class OperationRun:
             return (yield from self.write(records))
         except OutcomeUnknown as unknown:
             raise Unavailable(
-                "the read failed: the newest value that it found had to be written back to more nodes (read "
-                f"repair), and too few nodes confirmed that: {unknown}"
+                "the read failed, because too few nodes confirmed the read repair (copying the newest value "
+                f"to the nodes that lack it): {unknown}"
             ) from None
 
     def promise(self, key: RecordKey, fence: WriteStamp) -> Operation[FencePoll]:
@@ -207,12 +222,11 @@ class OperationRun:
         yield Round(NO_REQUESTS, _never, max(0.0, min(delay_s, self.left_s)))
 
     def check_reachable(self, keys: Iterable[RecordKey], needed: int) -> None:
-        """Make this operation fail quickly if servers that store ``keys`` are known to be down. This applies only if
+        """Shorten this operation's deadline if servers that store ``keys`` are known to be down. This applies only if
         the store's option ``fail_fast`` is set.
 
-        If each key still has ``needed`` working servers, the operation gets at most `PARTLY_S` seconds. Otherwise
-        it gets `TRIAL_S` seconds, to test whether the servers are back. If such a test has just failed,
-        `Unavailable` is raised at once.
+        ``needed`` is the quorum size. If a key has fewer working servers than that, the operation gets only a moment to
+        test whether they are back. If such a test has just failed, raise `Unavailable` at once.
         """
         if self.context.given_up:
             try_s = self.context.try_s(keys, needed)
@@ -253,10 +267,9 @@ class OperationRun:
                 context.map = newer(context.map, (yield FetchNewMap(poll.later_epoch)))
                 if context.map.is_static and context.map.epoch < poll.later_epoch:
                     raise Misuse(
-                        f"the nodes of the store {map.name!r} were changed, so the fixed list of nodes that "
-                        "this client was given is out of date; open the store with "
-                        f"ShardedStore(holdfast.connect(URL), name={map.name!r}) instead, where URL is the "
-                        "lock server that keeps the current list"
+                        f"the nodes of the store {map.name!r} were changed, so the node list passed to this "
+                        f"client is out of date; use ShardedStore(holdfast.connect(URL), name={map.name!r}) "
+                        "instead, which loads the current list from the lock server at URL"
                     )
                 poll.known_epoch, poll.later_epoch = poll.later_epoch, 0
             if tries or not health.may_retry():
@@ -292,7 +305,7 @@ class OperationRun:
         map = self.context.map
         troubles = {name: poll.troubles.get(name) for name in sorted(poll.lacking)}
         if kind is Unavailable and any(isinstance(trouble, Misuse) for trouble in troubles.values()):
-            kind = Misuse  # a node does not belong to the store, so trying again would not help
+            kind = Misuse  # A server is misconfigured, so retrying would not help.
         reasons = [str(trouble) for trouble in troubles.values() if trouble is not None]
         reasons = reasons or [f"node {name} did not answer in time" for name in troubles]
         if any(isinstance(trouble, ForgotData) for trouble in troubles.values()):

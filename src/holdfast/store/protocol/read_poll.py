@@ -62,18 +62,22 @@ class QuorumPoll:
     """
 
     hedges = False
-    """Whether further nodes are asked when the first ones are late."""
+    """Whether to send backup requests to other replicas when a server is slow to reply."""
 
     patience = 1
-    """How many times as long as usual each try waits for answers."""
+    """The factor by which the usual request timeout is multiplied."""
 
     def __init__(self) -> None:
         self.later_epoch = 0
-        """The version of a newer list of nodes that a node has reported, until the list is loaded; else 0."""
+        """Normally 0. When a server reports that this client's server list is outdated, this holds the newer version
+        number until the client has reloaded the list.
+        """
         self.known_epoch = 0
-        """The latest version of the node list that was requested. Nodes that report it do not end a round again."""
+        """The newest version of the server list that this operation has already tried to load. A server's report of a
+        newer list interrupts the operation only if its version is higher than this.
+        """
         self.troubles: dict[str, Exception] = {}
-        """Why the last answer of a node did not count, by node."""
+        """For each server whose last reply did not count towards the quorum, the error that explains why."""
         self._counted: set[str] = set()  # nodes whose replies to the current attempt have already been processed
 
     def begin(self, map: StoreMap) -> None:
@@ -155,8 +159,6 @@ class QuorumPoll:
 
 class ReadPoll(QuorumPoll):
     """A read of some keys from a quorum of the servers that keep them."""
-
-    # `found` has one dictionary for each key, which maps each node that answered to the record that it returned.
 
     hedges = True
 
@@ -243,10 +245,11 @@ class ReadPoll(QuorumPoll):
         return marker
 
     def _is_known(self, name: str, marker: NodeMarker) -> bool:
-        """Return False if the server ``name`` seems to have lost its data, and True otherwise.
+        """Return False if the server ``name`` seems to have been wiped since this client last
+        saw it, and True otherwise.
 
-        ``marker`` is the status record that the server has just sent. Suppose it says that the server joined as a new
-        one, but this client remembers the server under another ID. Then the server has probably been wiped.
+        ``marker`` is the status that the server has just reported, including its ID. A wiped server claims to be new,
+        and has a different ID from the one that this client remembers.
         """
         # Replies from a server that seems to have lost its data do not count towards a quorum until a background health
         # check has examined that server.
@@ -271,14 +274,14 @@ class ReadPoll(QuorumPoll):
         silent = self._sent.keys() - self._counted
         self._poor |= silent
         super().end()
-        # `_fallback` holds the replies of nodes that may have missed writes. A cache has no overlapping quorums that
-        # would correct a stale reply. So a cache first gives the silent nodes one more attempt to answer.
+        # So far, the only replies may be from nodes that have missed writes. A cache (not `strict`) would then return a
+        # stale value. So a cache gives the nodes that have not replied one more attempt.
         waits = bool(silent) and not self._map.strict and not self._waited
         self._waited = self._waited or waits
         if self._pending and not waits:
-            # Too few up-to-date nodes have replied, so also count those that may have missed writes. In a strict store
-            # this is safe: a quorum only requires that each node still has the writes that it acknowledged. A cache
-            # accepts the risk of a stale value.
+            # Too few up-to-date nodes have replied, so also count those that may have missed writes. That is safe if
+            # read and write quorums overlap: some node in any read quorum has the latest acknowledged write. A cache
+            # has no such overlap, and accepts the risk of a stale value.
             for name, keys, records in self._fallback:
                 self._add(name, keys, records)
         self._fallback.clear()
@@ -301,4 +304,4 @@ class ReadPoll(QuorumPoll):
 def _refused(name: str, refusal: Any) -> Exception:
     if isinstance(refusal, NodeRefusal) and refusal.why == FOREIGN:
         return Misuse(f"the store cannot use one of its nodes: node {name} {markers.belongs_elsewhere(refusal.said)}")
-    return ForgotData(f"node {name} was restarted, lost its data or is new, and has not joined the store yet")
+    return ForgotData(f"node {name} has not joined the store yet (it is new, was restarted, or lost its data)")

@@ -34,7 +34,7 @@ from .polling import OperationRun, PollingContext
 from .write_polls import VoteCount
 
 SAME_MS = -1
-"""Stands for the time at which the present value expires."""
+"""A special value for a write's ``expires_ms``. It means "keep the key's current expiry time"."""
 
 
 class WriteItem(NamedTuple):
@@ -110,9 +110,11 @@ class RegisterProtocol:
         return newest
 
     def get_fenced(self, key: bytes, token: int, until: float) -> Operation[Record]:
-        """Return the newest value of a key, and from then on refuse writes with a lower fencing token.
+        """Read ``key`` on behalf of a lock holder, and return its newest record. ``token`` is the lock's fencing token,
+        and ``until`` is the deadline.
 
-        Raise `StaleToken` if the key was used with a higher one.
+        The read also shuts out earlier lock holders: from now on, the servers refuse writes with a lower token. Raise
+        `StaleToken` if a later holder has already read or written the key.
         """
         record_key, run = self._begin_strict(key, until, "get with a token")
         (heads,) = yield from run.read([record_key], heads=True)
@@ -154,9 +156,10 @@ class RegisterProtocol:
         return stamps
 
     def put(self, item: WriteItem, token: int, until: float) -> Operation[WriteStamp]:
-        """Write a value under a fencing token, and return the version of the write.
+        """Write ``item``, a key and its value, on behalf of a lock holder. Return the version of the write.
 
-        Raise `StaleToken` if the key was used with a higher token.
+        ``token`` is the lock's fencing token, and ``until`` is the deadline. Raise `StaleToken` if a later holder has
+        already read or written the key.
         """
         key, run = self._begin_strict(item.key, until, "put with a token")
         (heads,) = yield from run.read([key], heads=True)
@@ -193,11 +196,13 @@ class RegisterProtocol:
         always: bool = False,
     ) -> Operation[Record | None]:
         """Atomically replace the value of ``key`` with the result of the function ``change``. Return the new record.
+        ``until`` is the deadline.
 
-        ``change`` gets the current record, or None if the key has no value. It may be called several times.
+        ``change`` is called with the current record, or with None if the key has no value. It
+        may be called several times.
 
-        ``change`` can cancel the update by returning None, and this method then returns None too. If it never cancels,
-        pass ``always=True`` to save a round trip.
+        ``change`` can cancel the update by returning None, and this method then returns None too. Set ``always`` if it
+        never cancels, which saves a round trip.
 
         In a store that is used as a cache, the update may not be atomic just after a node has failed or come back.
         """
@@ -283,9 +288,9 @@ class RegisterProtocol:
                     if votes.overtaken or votes.lost:
                         late[index] = votes.highest
                         if self.map.strict and not votes.nowhere:
-                            # A node may have stored this failed write, so readers may have seen it before another
-                            # client's value replaced it. A plain retry would then bring the old value back. So retry
-                            # with CASPaxos, which checks what became of the first attempt.
+                            # The write failed, but some node may have stored it. Readers may already have seen this
+                            # value, and then a newer one. A plain retry would bring the old value back. So retry as a
+                            # conditional write, which first checks what became of this attempt.
                             change = caspaxos.ConditionalWrite(records[index].value, records[index].expires_ms)
                             change.refused(records[index].stamp, votes)
                             records[index] = yield from caspaxos.write(run, keys[index], change, late.pop(index))
@@ -315,9 +320,9 @@ class RegisterProtocol:
         map = self.map
         if not map.strict:
             raise Unsupported(
-                f"{what} does not work in a cache: it needs overlapping quorums (read + write > replicas and "
-                f"2 * write > replicas), but the store {map.name!r} has replicas={map.replicas}, "
-                f"write={map.write}, read={map.read}"
+                f"{what} does not work in a cache, and the store {map.name!r} is configured as one "
+                f"(replicas={map.replicas}, write={map.write}, read={map.read}); this operation needs read + "
+                "write > replicas and 2 * write > replicas"
             )
         return RecordKey(map.partition(key), key), self._context.begin(until)
 

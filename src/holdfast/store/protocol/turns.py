@@ -17,13 +17,19 @@ from ..data.requests import Answers, EndTurn, Operation, Round, TakeTurn
 from .polling import OperationRun
 
 TURN_MS = 1000
-"""How long a turn lasts at most. A change takes two round trips."""
+"""How many milliseconds a client may stay at the front of the queue for updating a key. After that, the next client
+goes ahead. An update normally needs only two round trips.
+"""
 
 WAIT_MS = 250
-"""How long the place of a waiting client is kept after it has asked. One that died delays the others by this time."""
+"""How many milliseconds a client keeps its place in the queue for updating a key without polling again. So a client
+that dies while waiting delays the others by at most this long.
+"""
 
 PAUSE_S, MOST_PAUSE_S = 0.001, 0.02
-"""How long a client waits before it asks again whether it is its turn: for each client ahead of it, and at most."""
+"""A client polls the server while it waits in the queue for updating a key. It pauses between polls for `PAUSE_S`
+seconds per client ahead of it, up to about `MOST_PAUSE_S`.
+"""
 
 
 class Turn(NamedTuple):
@@ -42,7 +48,7 @@ class Turn(NamedTuple):
 def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
     """Join the queue of clients that want to update ``key``, and wait for this client's turn.
 
-    ``run`` is the store operation that needs the turn. Raise `Unavailable` if its deadline passes first.
+    ``run`` is the update in progress, and supplies the deadline. Raise `Unavailable` if the deadline passes first.
     """
     context = run.context
     health, names = context.health, context.map.sets(key.partition)[0]

@@ -49,9 +49,9 @@ class VoteCount:
 
     def __init__(self, sets: Sets, needed: int) -> None:
         self.highest: WriteStamp = NONE
-        """The highest stamp that nodes reported when they refused the write, or had a later one."""
+        """The highest version of the key reported by any server that did not store this write."""
         self.overtaken = False
-        """Whether a node had a later write."""
+        """Whether some server already had a newer value for the key when this write arrived."""
         self._sent_once: set[str] = set()
         self._may_have: set[str] = set()  # nodes that may have accepted the write
         self.begin(sets, needed)
@@ -59,16 +59,19 @@ class VoteCount:
     def begin(self, sets: Sets, needed: int) -> None:
         """Start a new attempt to reach a quorum, with no votes counted.
 
-        ``sets`` has one group of servers, the key's replicas, or two groups while the key is being moved. The attempt
-        succeeds once ``needed`` servers in each group have accepted.
+        ``sets`` normally has one element, the group of servers that store the key. While the key is being moved, it has
+        both the old and the new group. The attempt succeeds once ``needed`` servers in each group have accepted.
         """
-        # Do not reset `_may_have` here. A node that stored the write in an earlier attempt may still have it.
+        # Do not reset `_may_have`, the set of nodes that may have stored the write. It has to
+        # cover earlier attempts too.
         self.sets, self.needed = sets, needed
         self.names = sets[0] if len(sets) == 1 else tuple(dict.fromkeys(name for names in sets for name in names))
         self.yes: set[str] = set()
         self.no: set[str] = set()
         self.won = self.lost = False
-        """Whether a quorum of nodes in each set accepted the write; whether so many refused it that none is left."""
+        """``won`` is true once a quorum of servers has accepted the write. ``lost`` is true once so many have refused
+        it that a quorum is impossible.
+        """
 
     @property
     def nowhere(self) -> bool:
@@ -195,10 +198,9 @@ class WritePoll(QuorumPoll):
         for index in indexes:
             record = self.records[index]
             others = self._map.spares(record[0].partition)
-            # Pick a server to hold this write until the unavailable server is back. Normally only servers that are not
-            # replicas of the key are used. A cache reads each key from one server, so its clients must know which
-            # servers are stale. They learn that from the held writes. To make sure that a holder is found, a cache may
-            # use the other replicas too.
+            # Pick a server to hold this write until the unavailable server is back. Normally only servers outside the
+            # key's replicas qualify. A cache (not `strict`) also allows the other replicas, because it must not be left
+            # without a candidate: held writes are how its clients learn that a server is stale.
             if not self._map.strict:
                 others = (*others, *(other for other in self.votes[index].names if other != name))
             able = (other for other in others if other not in health.refusing and not health.is_away(other))
@@ -223,9 +225,8 @@ class WritePoll(QuorumPoll):
         for index, outcome, highest in zip(indexes, reply.outcomes, reply.highest, strict=True):
             votes = self.votes[index]
             if outcome == FENCED and not self._map.strict:
-                # A node answers FENCED if it refuses a write as outdated. In a store that is used as a cache
-                # (not `strict`), that is not a failure: it only means that the node already has newer data for
-                # the key (see `cache_updates`).
+                # The node refused the write as outdated. In a cache, that only means that the node already has newer
+                # data for the key. So count the write as stored and then overwritten.
                 outcome = NEWER
             votes.count(name, outcome, highest, has_vote=has_vote)
             if votes.won or votes.lost:
@@ -250,8 +251,8 @@ class FencePoll(QuorumPoll):
     reject, from now on, any write with a version below ``fence``.
     """
 
-    # This phase succeeds once a write quorum of the replicas has promised to reject older writes. The attribute
-    # `promised` maps each of these replicas to the record that it currently has for the key.
+    # The request succeeds once a write quorum of the key's replicas has agreed to it. The attribute `promised` maps
+    # each replica that agreed to its current record of the key.
 
     def __init__(self, key: RecordKey, fence: WriteStamp) -> None:
         super().__init__()

@@ -21,8 +21,8 @@ T = TypeVar("T")
 
 
 class AsyncRoundProgress(RoundProgress):
-    """A tracker for a batch of requests sent to several of a store's servers at once, on which an asyncio
-    task can wait for replies.
+    """Tracks the replies to a batch of requests that were sent to several servers in parallel. An asyncio task can use
+    it to wait for those replies.
     """
 
     __slots__ = ("_event", "_loop")
@@ -41,9 +41,9 @@ class AsyncRoundProgress(RoundProgress):
             self._event.set_result(None)
 
     async def wait(self) -> None:
-        """Wait for the next event in this batch of parallel requests.
+        """Wait until a server replies, or until this batch of parallel requests times out.
 
-        That event is a server's reply, the batch's deadline, or the time to send a backup request to another server.
+        The wait also ends when the servers have been slow for long enough that another replica should be asked.
         """
         self._event = self._loop.create_future()
         timer = self._loop.call_later(self.wait_s(), self._wake)

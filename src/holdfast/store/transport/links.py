@@ -175,8 +175,9 @@ class StoreLink:
     """The connections of one process to the servers of a store, shared by all threads."""
 
     def __init__(self, servers: NodeServers, newer_map: Callable[[int], StoreMap]) -> None:
-        """Prepare a connection to each of the ``servers`` of a key-value store, without opening
-        it until it is first used.
+        """Set up access to the ``servers`` of a key-value store. Each connection is opened on first use.
+
+        ``newer_map`` is a callback that loads the store's latest list of servers.
         """
         # `newer_map` returns the store's latest list of nodes. It is called when a node reports that this
         # client's list is outdated.
@@ -190,9 +191,10 @@ class StoreLink:
         )
 
     def run(self, operation: Operation[T], until: float) -> T:
-        """Run an operation on the store's servers, and return its result.
+        """Run an operation on the store's servers, and return its result. ``until`` is the
+        deadline, on the monotonic clock.
 
-        Raises `Unavailable` if all connections are in use for too long.
+        Raise `Unavailable` if no connection becomes free by then.
         """
         pool = self._pool
         connections = pool.take(until - monotonic())

@@ -21,40 +21,58 @@ from ...core.groups.failure_detector import THRESHOLD, FailureDetector
 from ...errors import Misuse
 
 MOST_TRY_S = 0.1
-"""The longest time that one try waits for a node, unless the user says otherwise."""
+"""The default upper limit for the timeout of a single request to a server, in seconds. The store's
+option ``try_s`` overrides it.
+"""
 
 LEAST_TRY_S = 0.05
-"""The shortest time that one try waits for a node, because a busy node may take as long."""
+"""The lower limit for the timeout of a single request to a server, in seconds. Even a healthy server can be
+this slow when it is busy.
+"""
 
 LEAST_CONNECT_S, MOST_CONNECT_S = 0.1, 0.25
-"""For how long a round waits for the connection to a node that seems to be healthy: at least, and at most."""
+"""The lower and upper limits, in seconds, on how long a request waits for a new connection to a healthy server."""
 
 CONNECT_ROUND_TRIPS = 10
-"""How many times as long as a usual request connecting may take, with TLS, a login and the greeting."""
+"""Opening a connection may take this many times the server's usual response time. That allows for TLS,
+authentication and the handshake.
+"""
 
 LEAST_HEDGE_S = 0.003
-"""The shortest time after which another node is asked as well."""
+"""The minimum time in seconds to wait for a server's reply before sending the same request to another
+replica (a hedged request).
+"""
 
 FIRST_S = 0.001
-"""How long a node is assumed to take before it has answered. It is short, so that new nodes are asked."""
+"""The response time in seconds that is assumed for a server that has never been measured. Reads prefer fast servers, so
+a low value makes sure that a new server gets tried.
+"""
 
 FAILURES = 3
-"""After so many timeouts in a row, or one broken or refused connection, a node gets no requests for a while."""
+"""The number of consecutive timeouts after which a server gets no requests for a while. A single broken or refused
+connection has the same effect.
+"""
 
 LEAST_REST_S, MOST_REST_S = 0.1, 3.0
-"""For how long an open breaker leaves out a node, at first and at most."""
+"""The initial and maximum pause, in seconds, during which a failing server gets no requests. The pause doubles each
+time the server fails again.
+"""
 
 FRESH_S = 1.0
-"""For how long a measured time counts. A node that was slow before that may be fast again."""
+"""For how many seconds a server's measured response time is used to rank it for reads. Older measurements are ignored,
+because a slow server may have recovered.
+"""
 
 RETRIES = 0.2
-"""How many retries and hedges a client may send for each of its requests, on average."""
+"""The retry budget that a client earns with each request. At 0.2, it may send one retry or backup request
+for every five ordinary ones.
+"""
 
-MOST_SAVED = 50.0
-"""How many unused retries a client saves at most. It begins with so many."""
+MAX_RETRY_BUDGET = 50.0
+"""The maximum balance of a client's retry budget, as a number of retries. A new client starts with a full budget."""
 
 PROBE_S = 1.0
-"""About how often a maintainer probes each node."""
+"""The approximate interval in seconds between a client's background health checks of the store's servers."""
 
 
 class NodeVitals:
@@ -123,13 +141,18 @@ class NodeHealth:
         self._suspect_from = math.inf
         self._aside_until = -math.inf
         self.refusing: frozenset[str] = frozenset()
-        """The nodes that refuse writes, though they may answer reads. They lack what was written meanwhile."""
+        """The servers that currently refuse writes. They may still answer reads, but with stale data."""
         self.barred: Mapping[str, Exception] = {}
-        """The nodes whose answers must not count, and the reason. The maintainer finds them."""
+        """The servers whose replies must not count towards a quorum, each with an error that says why. The background
+        health check keeps this up to date.
+        """
         self.incarnations: Mapping[str, str] = {}
-        """The ID that each node's data had when the node last had them all. Only stores whose nodes are a list in code
-        need it."""
-        self._saved_retries = MOST_SAVED
+        """The ID that each server had when it was last seen with its data intact. A server gets a new ID whenever it
+        loses its data, so a different ID in a reply reveals a loss.
+
+        This is needed only if the store's list of servers is fixed in the program.
+        """
+        self._saved_retries = MAX_RETRY_BUDGET
 
     def update(self, names: Iterable[str]) -> None:
         """Set the servers whose health is tracked to ``names``, keeping the statistics of those
@@ -263,7 +286,7 @@ class NodeHealth:
         return not set_aside and name not in self.refusing and name not in self.barred
 
     def refused_s(self, name: str) -> float:
-        """Return how many seconds ago a server last refused a write (infinity for never)."""
+        """Return how many seconds ago the server ``name`` last refused a write, or infinity if it never has."""
         vitals = self._all.get(name)
         return math.inf if vitals is None else self.now() - vitals.refused_at
 
@@ -330,7 +353,7 @@ class NodeHealth:
 
     def count_request(self) -> None:
         """Credit the retry budget for a new request: each request earns a fraction of one retry, up to a limit."""
-        if self._saved_retries < MOST_SAVED:
+        if self._saved_retries < MAX_RETRY_BUDGET:
             self._saved_retries += RETRIES
 
     def may_retry(self) -> bool:

@@ -28,10 +28,14 @@ from .node_health import MOST_TRY_S, NodeHealth
 LEAST_WAIT_S = 0.001
 
 SMALL = 64 * 1024
-"""The size up to which the time that a request takes says how fast the node is."""
+"""The size in bytes above which a request counts as large. A large request takes time to transfer, so its duration says
+little about the server's speed.
+"""
 
 BYTES_PER_S = 10e6
-"""A larger request gets more time, by this speed."""
+"""The assumed network speed in bytes per second. A large request's timeout is extended by its
+transfer time at this speed.
+"""
 
 
 class RoundProgress:
@@ -73,9 +77,9 @@ class RoundProgress:
         # Nodes whose write request is still waiting for a connection to open. Any that remain when this round ends
         # are recorded as having missed a write.
         self._late_writes: set[str] = set()
-        self._transferring: set[str] = set()  # nodes to or from which a large request or reply is being transferred
+        self._transferring: set[str] = set()  # nodes that are sending or receiving a large message
 
-    # The connections call the following methods to report what has happened to the requests.
+    # The networking code calls the following methods to tell this tracker when a request is sent, answered, or fails.
 
     def sent(self, name: str, size: int = 0) -> None:
         """Record that requests of ``size`` bytes were sent to the server ``name``, and that its reply is now pending.
@@ -143,8 +147,8 @@ class RoundProgress:
             return True
         if self._must_send and now < self._connect_until:
             return False
-        # Require at least one answer. Callers sleep by running a batch with no requests, and such a batch must
-        # not end before its deadline.
+        # A batch with no requests is used as a sleep, and must last until its deadline. Without the check of
+        # `self.answers`, it would count as fully answered at once.
         all_answered = not self.pending and self._hedge is None and bool(self.answers)
         return self._round.enough(self.answers) or all_answered
 
@@ -163,10 +167,10 @@ class RoundProgress:
         return max(0.0, due - now)
 
     def hedge(self) -> NodeRequests | None:
-        """Return backup requests for servers that have not been asked yet (hedged requests).
+        """Return backup requests to send to other replicas, because the servers asked so far are slow or have failed.
 
-        Return None if it is too early for that, or if this batch has no backup requests left.
-        They are returned only once.
+        Return None if it is too early for that, or if there are no backup requests. After they have been handed out
+        once, later calls return None too.
         """
         # Another server has to be asked if those asked first are slow or have failed, or if
         # their answers are not enough.
@@ -183,8 +187,7 @@ class RoundProgress:
         A server may be recorded as timed out, or as having missed a write that could not be sent to it.
         ``silent_s(name)`` returns for how many seconds a server has been silent.
         """
-        # `silent_s(name)` returns how many seconds that node has been silent while it owes a
-        # reply, or 0 if it owes none.
+        # Only time spent waiting for a reply counts as silence, so `silent_s` returns 0 for an idle node.
         if self.pending:
             is_late = self._health.now() >= self.until
             for name in self.pending:

@@ -40,7 +40,7 @@ CONNECT_S = 2.0
 """How long connecting to a node may take."""
 
 TRIAL_BYTES = 256 * 1024
-"""How much room a file must find on its disk to count as one that accepts writes."""
+"""The free disk space in bytes that a SQLite node needs. With less, its health check reports that it refuses writes."""
 
 READS = (ReadRecords, ReadValues, ProbeNode, ScanRecords, SumRecords, ReadHints)
 """The requests that change nothing."""
@@ -64,7 +64,9 @@ class NodeServers(NodeGroup[str]):
         self.targets: dict[str, RedisTarget] = {}
         self.files: dict[str, FileNode] = {}
         self.identities: dict[str, ServerIdentity] = {}
-        """The Redis server to which each node's name led at the last connection."""
+        """For each node name, the identity of the Redis process that answered when this client
+        last connected to that node.
+        """
         self._servers: dict[str, Server] = {}
         self._asynchronous = asynchronous
 
@@ -91,7 +93,8 @@ class NodeServers(NodeGroup[str]):
         return (run_id_of(identity).encode(),)
 
     def must_run(self, request: Any) -> bool:
-        """Return True: every request must be executed even if its caller no longer waits for the reply.
+        """Return whether ``request`` must be executed even if its caller has stopped waiting. In a
+        store, that is always the case.
 
         This way a write reaches a slow server even after a quorum of other servers has confirmed it.
         """
@@ -155,7 +158,9 @@ def _target_at(url: str, asynchronous: bool) -> RedisTarget:
     except ModuleNotFoundError as missing:
         if missing.name and missing.name.startswith("holdfast"):
             raise
-        raise Unsupported("nodes on Redis need the package redis: pip install 'holdfast[redis]'") from missing
+        raise Unsupported(
+            "a store on Redis servers needs the package redis: pip install 'holdfast[redis]'"
+        ) from missing
     return target_at(url, asynchronous)
 
 

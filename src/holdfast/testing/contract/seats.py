@@ -33,10 +33,14 @@ from ...model import (
 T = TypeVar("T")
 
 CALL_S = 30.0
-"""How long a call may take, for servers that wait for a processor."""
+"""The timeout in seconds for each request that a test sends to the lock backend. It is generous, because the server may
+be starved of CPU on a busy machine.
+"""
 
 LEARNS_LATE = ("zookeeper", "etcd")
-"""Engines on which a holder may learn only at its first renewal that others wait."""
+"""The backends that may be late in telling a lock's new holder that other clients are waiting. The holder may not find
+out until it first renews its lease.
+"""
 
 
 def eventually(condition: Callable[[], object], timeout_s: float = 60.0, what: str = "") -> None:
@@ -180,13 +184,10 @@ class Seat:
         eventually(lambda: Signal(kind, key) in self.signals, what=f"no {kind} {key} among {self.signals}")
 
     def is_admitted_and_knows_that_it_is_wanted(self, turnstile: Turnstile, id: str) -> bool:
-        """Wait until the lock request ``id`` is granted, and return whether this client already knows that
+        """Wait until the lock request ``id`` is granted. Return whether this client had been told by then that
         others are waiting for the lock.
 
-        The server sends ADMITTED for the grant, and WANTED if others are waiting. WANTED must come first, because a
-        client starts using the lock as soon as ADMITTED arrives.
-
-        The backends in `LEARNS_LATE` do not guarantee that order. For them, this method renews the lease and takes
+        The backends in `LEARNS_LATE` may report waiters only later. For them, this method renews the lease and takes
         the answer from the reply.
         """
         self.hears(ADMITTED, id)

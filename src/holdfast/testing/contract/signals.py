@@ -103,8 +103,8 @@ def test_who_takes_over_from_the_dead_while_others_wait_is_wanted_too(seats: Cal
         last.enter(place, "c")
         if last.admitted(place) == ["a"]:
             break
-        # The lease of "a" lasts only 1 s, and on a busy machine it expired before `successor` and `last` had both
-        # queued. Repeat the setup with a new lock.
+        # The test needs both other clients to queue while the first one ("a") still holds the lock. On a busy machine,
+        # its 1 s lease can expire too early. Start again with a new lock.
         number += 1
         place = Turnstile("lock", f"left {number}", 1)
     eventually(lambda: last.state(place, "c") is State.WAITING and last.admitted(place) == [f"b{number}"])
@@ -185,8 +185,6 @@ def test_a_waiter_that_was_evicted_is_not_told_of_a_turn(seats: Callable[..., Se
 
     ``seats`` creates the test's clients. If ``leaves`` is true, the lock's holder releases it. Otherwise
     the holder is evicted too.
-
-    To resemble a busy lock, the test lets the holder get the lock from the queue, rather than at once.
     """
     operator, holder, evicted, successor = seats(), seats(), seats(), seats()
     for one in (holder, evicted, successor):
@@ -205,17 +203,18 @@ def test_a_waiter_that_was_evicted_is_not_told_of_a_turn(seats: Callable[..., Se
         evict(operator, "a")
     successor.hears(ADMITTED, "c")
     operator.leave(THREE, "e")
-    # Notifications arrive in order. If one had been sent for "b", it would arrive before the one for "f".
+    # Show that no notification was sent for the evicted request "b". Notifications arrive in order, so it is enough to
+    # wait for a later one: the grant of the same client's other request, "f".
     evicted.hears(ADMITTED, "f")
     assert Signal(ADMITTED, "b") not in evicted.signals
     assert evicted.state(MUTEX, "b") is State.GONE
 
 
 def evict(operator: Seat, id: str) -> None:
-    """Evict the lock request ``id`` from the queue of the lock `MUTEX`, as the command `holdfast evict` does.
+    """Evict the lock request ``id`` from the queue of the lock that these tests share, as `holdfast evict` does.
 
-    The client ``operator`` deletes the request, and then leaves a tombstone. The tombstone keeps the request from
-    joining the queue again if a delayed duplicate of it reaches the server.
+    The client ``operator`` deletes the request, and then writes a tombstone for it. The tombstone keeps a delayed
+    duplicate of the request from joining the queue again.
     """
     assert operator.leave(MUTEX, id)
     assert not operator.leave(MUTEX, id, tombstone=True)

@@ -346,7 +346,9 @@ PAGES = {
     "postgres": "postgres.engine.PAGE",
     "quorum": "quorum.listing.PAGE",
 }
-"""What says how much one part of a listing holds, by engine. All stores of documents have the same."""
+"""For each backend, the constant that sets its page size for listing locks. A test patches the constant to force small
+pages. The document-store backends share one constant, and are not listed here.
+"""
 
 
 @pytest.mark.parametrize("size", [None, 2])

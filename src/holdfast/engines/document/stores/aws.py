@@ -25,13 +25,15 @@ from ...common.urls import parse_options
 from ..store import Throttled
 
 TIMEOUTS_S = (2, 8, 32)
-"""How long the clients wait for a reply. boto3 takes no timeout for a single call, so there is one client for each."""
+"""The available timeouts for AWS requests, in seconds. boto3 sets a timeout per client and not per call, so each of
+these timeouts gets its own boto3 client.
+"""
 
 CONNECTIONS = 16
 """Idle connections that each client keeps."""
 
 ATTEMPTS = 3
-"""How often a request is sent at most if the server closes the connection without a reply."""
+"""The maximum number of attempts for a request when the server closes the connection without a reply."""
 
 READS = ("get_item", "query", "get_object", "list_objects_v2")
 """The requests that change nothing."""
@@ -70,8 +72,8 @@ class AwsClients:
     def call(self, method: str, timeout_s: float, **arguments: Any) -> Any:
         """Call ``method`` of the boto3 client, and return the reply.
 
-        Retry if the server has closed the connection, as it does with idle ones. If a retried write fails with a
-        different error, raise the earlier `ConnectionClosedError` instead. That tells the caller that the first
+        Servers close idle connections, so the call is retried after a `ConnectionClosedError`. If a write's
+        retry fails too, for any reason, `ConnectionClosedError` is raised. That tells the caller that the first
         attempt may have been executed.
         """
         client = self.get(timeout_s)
@@ -164,8 +166,8 @@ def converted(error: Exception, where: str, rights: str, writes: bool) -> Holdfa
     if isinstance(error, HTTPClientError):
         return OutcomeUnknown(text) if writes else Unavailable(text)
     return Misuse(
-        f"{text}: see the settings of boto3, such as region and credentials, in the AWS_* environment "
-        "variables, in ~/.aws and in the URL's options"
+        f"{text}: check that boto3 has a valid region and credentials. They come from the URL's options, the "
+        "AWS_* environment variables or ~/.aws"
     )
 
 

@@ -25,10 +25,14 @@ from .kubernetes.api import ApiConnection
 OPTIONS = ("ca", "cert", "key", "verify")
 
 MAX_CONNECTIONS = 8
-"""Open connections of one process for short calls."""
+"""The maximum number of pooled connections to Consul per process. Blocking queries, which wait for a key to
+change, may open extra ones.
+"""
 
 REPLY_S = 5.0
-"""How much longer than the wait itself the reply to a blocking query may take. Consul adds up to a sixteenth."""
+"""The extra seconds to allow for Consul's reply to a blocking query, which waits for a key to change. They come on top
+of the requested wait time, which Consul itself may extend by a sixteenth.
+"""
 
 RIGHTS = 'a policy with key_prefix "{}" {{ policy = "write" }}'
 
@@ -49,7 +53,7 @@ class ConsulStore(DocumentStore):
         self._where = self._access.server
         self._pool = self._new_pool()
         self._waiting: set[ApiConnection] = set()
-        """The connections of blocking queries."""
+        """The connections that are now waiting for Consul to report a change to a key. `close` interrupts them."""
         self._is_closed = False
         has_tls = self._where.startswith("https")
         host = urlsplit(self._where).hostname or ""
@@ -145,8 +149,8 @@ class ConsulStore(DocumentStore):
 
     def _connect(self, pool: ConnectionPool[ApiConnection], timeout_s: float, waits: bool) -> ApiConnection:
         try:
-            # Here `waits` means that the request is a Consul blocking query. Such a query does not wait for a free
-            # pooled connection. It opens an extra one, so that it does not hold up short calls.
+            # A request that `waits` for a key to change can take long. It must not hold up short requests, so it opens
+            # an extra connection if the pool has no free one.
             connection = pool.take(timeout_s, waits=not waits)
         except OSError as error:
             if isinstance(error, HoldfastError):

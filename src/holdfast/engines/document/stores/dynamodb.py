@@ -19,10 +19,12 @@ from . import aws
 log = get_logger("holdfast.dynamodb")
 
 SLOTS = 8
-"""Into how many partitions the documents are divided. DynamoDB takes about 1000 writes a second for each."""
+"""The number of DynamoDB partitions over which holdfast spreads its data. One partition can handle
+about 1000 writes a second.
+"""
 
 PAGE = 200
-"""How many keys are read from each slot at once."""
+"""The maximum number of keys that one query reads from a DynamoDB partition."""
 
 OPTIONS = {"endpoint": "http://127.0.0.1:8000", "profile": "", "create": "true"}
 
@@ -109,7 +111,9 @@ class DynamoStore(DocumentStore):
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
         found: list[str] = []
         complete = "~"
-        """All keys up to this one are known."""
+        """The listing has no gaps up to this key. The initial "~" sorts after all keys, and is lowered whenever
+        DynamoDB cuts off a partition's results.
+        """
         for slot in range(SLOTS):
             values = {":s": {"N": str(slot)}, ":a": {"S": max(prefix, after)}, ":b": {"S": f"{prefix}~"}}
             reply = self._call(
@@ -189,7 +193,9 @@ class DynamoStore(DocumentStore):
             client.update_time_to_live(TableName=self.table, TimeToLiveSpecification=cleaning)
         except aws.ERRORS as error:  # another client enabled expiry first, or the server only emulates DynamoDB
             log.info(
-                "could not enable time to live on the DynamoDB table, so old documents may not be deleted: %s", error
+                "could not enable automatic expiry (time to live) on the DynamoDB table, so unused items "
+                "might pile up: %s",
+                error,
             )
 
     def abandon(self) -> None:

@@ -39,10 +39,12 @@ from .mongodb_watch import MongoWatch
 log = get_logger("holdfast.mongodb")
 
 SILENCE_MS = 20_000
-"""A connection on which no reply came for so long is closed. A change stream replies more often."""
+"""The socket timeout for MongoDB connections, in milliseconds. Even an idle change stream replies more often than
+this, so it does not time out.
+"""
 
 REFUSED = (13, 18, 8000)
-"""The user may not do that, or the login failed."""
+"""The MongoDB error codes for a missing permission or a failed login."""
 
 
 class MongoStore(DocumentStore):
@@ -75,7 +77,9 @@ class MongoStore(DocumentStore):
         self._mutex = threading.RLock()
         self._is_closed = False
         self._inherited: list[Any] = []
-        """Clients of the parent process. They are kept, because a deleted one would close connections of the parent."""
+        """The MongoDB clients that this process inherited in a fork. They must not be garbage-collected, because that
+        would close the parent's connections.
+        """
 
     @property
     def where(self) -> str:

@@ -26,13 +26,17 @@ AWAIT_MS = 5_000
 """How long the server waits for a change before it replies that there is none."""
 
 POLL_S = 0.25
-"""The pause between two reads where there are no change streams, and after an error."""
+"""The seconds between two polls of a MongoDB server that has no change streams. It is also the pause
+before a retry after an error.
+"""
 
 READ_S = 5.0
 """How long one request may take."""
 
 NO_STREAMS = (59, 115, 136, 303, 40324, 40573)
-"""The server does not know change streams, or has none: it is no replica set, or they are not switched on."""
+"""The MongoDB error codes which mean that change streams are unavailable. The server does not support them, has them
+switched off, or is not part of a replica set.
+"""
 
 
 class MongoWatch(DocumentWatch):
@@ -46,9 +50,9 @@ class MongoWatch(DocumentWatch):
         self._report = report
         self._followed: set[str] = set()
         self._covered: set[str] = set()
-        """The keys whose changes the present stream reports."""
+        """The keys of the documents that the open MongoDB change stream watches."""
         self._cursor_id = 0
-        """The server's number of the present stream."""
+        """The server-side cursor id of the open MongoDB change stream."""
         self._has_streams = True
         self._wake: ThreadQueue[None] = ThreadQueue()
         self._thread: threading.Thread | None = None
@@ -122,8 +126,10 @@ class MongoWatch(DocumentWatch):
             self._pause()
 
     def _read(self, documents: Any, keys: set[str], versions: dict[str, Any]) -> None:
-        """Read the documents with these ``keys`` from MongoDB, and report each one whose version differs from that in
-        ``versions``, which is updated.
+        """Read the documents with these ``keys`` from MongoDB, and pass each changed one to this
+        watch's ``report`` callback.
+
+        ``versions`` maps each key to the version that was last reported. This method updates it.
         """
         with pymongo.timeout(READ_S):
             found = {one["_id"]: one for one in documents.find({"_id": {"$in": sorted(keys)}})}

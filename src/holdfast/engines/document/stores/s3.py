@@ -22,10 +22,12 @@ OPTIONS = {"endpoint": "http://127.0.0.1:9000", "region": "eu-west-1", "profile"
 RIGHTS = "s3:GetObject and s3:PutObject on its objects, and s3:ListBucket on the bucket"
 
 SLOW = ("r2.cloudflarestorage.com",)
-"""Endpoints that take one write a second for each object."""
+"""The S3-compatible services that allow at most one write per second to each object."""
 
 EMPTY_KEPT = 4096
-"""For how many empty objects a client remembers the version."""
+"""The maximum number of cached ETags of empty S3 objects. An empty object stands for deleted data, and its ETag
+is needed to overwrite it.
+"""
 
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 
@@ -70,7 +72,9 @@ class S3Store(DocumentStore):
         has_tls = not self._where.startswith("http://")
         self.access = ServerAccess((self._where,), True, has_tls, has_tls)
         self._empty: dict[str, str] = {}
-        """The versions of empty objects, by their keys."""
+        """The ETag of each empty S3 object that this client has read, by key. An empty object stands for deleted data,
+        and its ETag is needed to overwrite it.
+        """
 
     @property
     def where(self) -> str:

@@ -146,8 +146,8 @@ class AsyncNodeConnections(Generic[K]):
             raise
 
     def raise_refusal(self) -> None:
-        """Raise the configuration error, if any, that a background attempt to connect to a server has found. Each
-        error is raised only once.
+        """Raise an exception if a background task found a configuration error while connecting to a Redis server. Each
+        such error is raised only once.
         """
         # An example of such an error is that two of the configured addresses lead to the same Redis server.
         refusal, self._refusal = self._refusal, None

@@ -26,7 +26,9 @@ from .group import LOST, NOT_CONNECTED, PROGRESS, K, NodeGroup
 from .handshake import greeting, identify
 
 SILENT_S = 3.0
-"""A connection is closed if its node owes a reply and has sent nothing for so long."""
+"""The read timeout, in seconds. A connection is closed if a request is unanswered and the Redis server has
+sent nothing for this long.
+"""
 
 
 class RequestPacker:
@@ -78,9 +80,10 @@ class NodeConnection(RedisConnection, Generic[K]):
         self._packer = RequestPacker(list(group.script_suffix(self.identity)))
 
     def send(self, requests: Sequence[Any], round: int) -> None:
-        """Send requests without waiting for their replies. Raises OSError if the connection is lost."""
-        # `round` is the caller's number for this batch of requests. It is stored with each request, so that replies can
-        # be matched to their batch.
+        """Send a batch of requests without waiting for the replies. Raises OSError if the connection is lost.
+
+        ``round`` is the caller's number for the batch. It is used later to match replies to their batch.
+        """
         now = monotonic()
         if not self.unanswered:
             self.received_at = now
@@ -152,9 +155,9 @@ class NodeConnection(RedisConnection, Generic[K]):
 
         If the Redis server did not have the script cached (NOSCRIPT), resend ``request`` with the script's source code.
 
-        ``index`` is the request's position in its batch, and ``request_round`` is the number of that batch.
-        ``round`` is the number of the current batch. A request from an earlier batch is resent only if it must run
-        even though nobody awaits its reply.
+        Requests are sent in numbered batches, called rounds. ``request`` was item ``index`` of the batch
+        ``request_round``, and ``round`` is the current batch. Nobody waits for an earlier batch any more, so only its
+        essential requests are resent, such as the release of a lock.
         """
         if not is_unknown_script(reply):
             self._group.error_reply(self._node, self.generation, reply.text)
@@ -346,10 +349,10 @@ class NodeConnections(Generic[K]):
         return unknown
 
     def is_fresh(self) -> bool:
-        """Close any connections in this set that broke while it was idle, and return True.
+        """Close any of this object's Redis connections that broke while they were idle, and return True.
 
-        The connection pool calls this method to ask whether the set can be reused. It always can, once the
-        broken connections are closed.
+        Objects of this class are kept in a pool, which calls this method to ask whether one can be
+        reused. The answer is always yes.
         """
         self.receive(0.0)
         return True

@@ -17,20 +17,28 @@ if TYPE_CHECKING:
     from ..target import RedisTarget
 
 K = TypeVar("K", bound=int | str)
-"""The type of the keys by which a group names its nodes."""
+"""The type of the ids that tell several Redis servers apart: an index in a lock quorum, or a
+name in the key-value store.
+"""
 
 NOT_CONNECTED: Final = Unavailable("there is no connection to this node yet")
 
 NO_PRIMARY = ("LOADING", "MASTERDOWN", "READONLY")
-"""The codes of errors of a server that has become a replica."""
+"""The Redis error codes which show that a server is not a working primary. It is either a replica
+or still loading its data.
+"""
 
 LOST = -1
-"""In place of a request's index: the connection broke, and the reply is the error."""
+"""A special value for ``index`` in the ``(server, index, reply)`` tuples that report replies from Redis servers.
+
+It means that the connection to the server broke. ``reply`` is then the exception.
+"""
 
 PROGRESS = -2
-"""In place of a request's index: only a part of a request or reply was transferred, or a reply that nobody waits for.
+"""A special value for ``index`` in the ``(server, index, reply)`` tuples that report replies from Redis servers.
 
-The reply is True if the node sent it, False if it was sent to the node.
+It means that some bytes were transferred, but there is no reply to report yet. ``reply`` then gives the direction: True
+if the client received bytes, and False if it sent some.
 """
 
 
@@ -56,13 +64,17 @@ class NodeGroup(Generic[K]):
     # thread when a connection opens or fails.
 
     kind = ""
-    """What the nodes form, "quorum" or "store", for error messages."""
+    """The word that error messages use for this set of Redis servers: "quorum" or "store"."""
     preloaded: Sequence[Script] = ()
-    """Scripts that a server is given as soon as a connection is open."""
+    """The Lua scripts to load into a Redis server right after connecting to it."""
     targets: dict[K, RedisTarget]
     """The address of each node."""
     generations: dict[K, int]
-    """A number for each node. Once it rises, connections that were opened before are closed instead of used."""
+    """For each server, a counter that is incremented to force a reconnect.
+
+    A connection remembers the counter's value from when it was opened. Once the counter has changed, the connection
+    is closed instead of reused.
+    """
 
     def script_suffix(self, identity: ServerIdentity) -> Sequence[bytes]:
         """Return the extra arguments to append to every Lua script call on one Redis server, for

@@ -25,7 +25,7 @@ CONNECT_S = 5.0
 """How long connecting and subscribing may take."""
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.02, 1.0
-"""The pause before the second attempt to connect, which then doubles, and its limit."""
+"""The first and the longest pause, in seconds, between attempts to connect. The pause doubles after each failure."""
 
 PING = pack("PING")
 
@@ -38,7 +38,9 @@ class NodeSubscription(Generic[K]):
 
     log = get_logger("holdfast.redis")
     ping_s = 5.0
-    """A node that is silent for so long is sent a PING. If it stays silent as long again, the connection is closed."""
+    """After this many seconds without data from a Redis server, the client sends a PING. It waits the same time for an
+    answer, and then closes the connection.
+    """
 
     def subscribe(self) -> Generator[Sequence[bytes], list[Any], None]:
         """Subscribe to the Redis channels."""

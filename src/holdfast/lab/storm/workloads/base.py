@@ -11,7 +11,7 @@ from ....sync import Client, Lease
 from ..member import StormMember
 
 WAIT_S = 20.0
-"""How long a member waits for a lock before it gives up and asks again."""
+"""How many seconds a test process waits for a lock before it gives up and tries again."""
 
 
 class Workload:
@@ -27,19 +27,28 @@ class Workload:
     checkers: ClassVar[tuple[str, ...]]
     """The names of the checkers that judge this workload's history."""
     capacities: ClassVar[dict[str, int]] = {}
-    """The capacity of each key whose capacity is not 1."""
+    """The number of permits of each lock that allows several holders, such as a semaphore. Locks that are
+    not listed have one permit.
+    """
     needs: ClassVar[tuple[str, ...]] = ("cells",)
-    """The `Capabilities` that the engine must have."""
+    """The features that the backend under test must support, as names of fields of `Capabilities`."""
     turnstiles: ClassVar[tuple[str, ...]]
-    """The addresses of the queues that this workload uses. Their claims may be evicted, and none may be left at the
-    end.
+    """The locks that this workload uses, each written as ``kind:name``.
+
+    The test may evict their holders as an injected fault. After the test, nobody may still hold them or wait for them.
     """
     cells: ClassVar[tuple[str, ...]] = ()
-    """The cells to delete at the end."""
+    """The names of the values that this workload stores on the server. They are deleted after the test."""
     fenced: ClassVar[str] = ""
-    """The prefix of the keys whose values are stored in cells."""
+    """A key prefix in the test's history. It marks this workload's operations on values that are
+    protected by fencing tokens.
+    """
     bare: ClassVar[tuple[str, ...]] = ()
-    """Keys of values in plain files. Updates can be lost there, since a lock alone cannot prevent that."""
+    """The keys under which the test's history records operations on ordinary files.
+
+    A file does not check fencing tokens. A process whose lease has expired can still overwrite
+    it, so updates may be lost.
+    """
 
     def __init__(self, member: StormMember) -> None:
         self.member = member
@@ -59,8 +68,8 @@ class Workload:
     @classmethod
     def owns(cls, key: str) -> bool:
         """Return whether the lock or stored value named ``key`` belongs to this test workload."""
-        # Some workloads also keep a copy of their data in an ordinary file. Its key is left out here on purpose. The
-        # file has no fencing, so lost updates are expected there, and they are reported separately.
+        # Data that a workload keeps in an ordinary file deliberately does not count here. A file has no fencing, so its
+        # lost updates are expected and are reported separately.
         return key in cls.turnstiles or bool(cls.fenced and key.startswith(cls.fenced))
 
     @classmethod

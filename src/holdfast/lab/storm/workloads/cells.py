@@ -32,7 +32,7 @@ class CellWorkload(Workload):
     # test that such writes are refused.
 
     name = "cells"
-    title = "open, write and read a cell, sometimes after the lease has ended"
+    title = "write and read a value that a lock protects, sometimes after the lease has ended"
     checkers = ("admission", "tokens", "fairness", "orphans", "progress", "linearizable")
     turnstiles = (f"lock:{NAME}",)
     cells = (NAME,)
@@ -85,8 +85,9 @@ class CellWorkload(Workload):
             self._put(opened, done["id"])
 
     def _open_late(self, former: ClaimState) -> None:
-        """Act as a stale lock holder: use ``former``, a lease that has ended, to try to open the test's cell (a
-        lock-protected value) for writing. Record the result in the test's history.
+        """Act as a stale lock holder, and ask for write access to the value that the lock protects.
+
+        ``former`` is a lease that has already ended. The result is recorded in the test's history.
         """
         # The aim is to test how the server treats a former lock holder. The public API would raise an error without
         # asking the server, so bypass it and send the request directly.
@@ -98,14 +99,15 @@ class CellWorkload(Workload):
             if not reply.accepted:
                 raise StaleToken(
                     "this process may no longer write the stored value, because a newer holder of the lock "
-                    "has opened it for writing"
+                    "has taken over write access"
                 )
             done |= {"value": _text(reply.value), "version": reply.version}
 
     def _put(self, opened: OpenCell, call: str) -> None:
-        """Write a new, unique string through the handle ``opened``, and record the write in the test's history.
+        """Write a new, unique string to a lock-protected value, and record the write in the test's history.
 
-        ``call`` is the id of the recorded "open" operation that returned this handle.
+        ``opened`` is the handle that this process got when it opened the value for writing. ``call`` is the id of that
+        earlier operation in the history.
         """
         value = f"{self.member.who}-{next(self._numbers)}"
         with self.recorder.call("put", KEY, under=call, value=value) as done:

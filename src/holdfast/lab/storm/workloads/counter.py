@@ -20,8 +20,8 @@ class Counter(KeptTwice):
     counters while holding a lock.
     """
 
-    # Each increment is applied to two counters. The one on the server rejects writes from former lock holders, and must
-    # never lose an acknowledged increment. The one in an ordinary file shows what is lost without that protection.
+    # There are two counters, for comparison. The counter on the server uses fencing tokens, and must never lose an
+    # acknowledged increment. The counter in an ordinary file has no fencing, and may lose some.
 
     name = LOCK
     title = "read, add one, write back, under a lock"

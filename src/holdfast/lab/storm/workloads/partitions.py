@@ -23,7 +23,7 @@ class Shares(Workload):
     """
 
     name = "partitions"
-    title = f"{COUNT} partitions with checkpoints, shared among the members"
+    title = f"processes share {COUNT} partitions, and save their progress on each"
     checkers = ("admission", "owners", "tokens", "orphans", "writes", "linearizable")
     needs = ("groups", "cells")
     turnstiles = tuple(f"partition:{NAME}/{number}" for number in range(COUNT))

@@ -16,7 +16,7 @@ class Semaphore(Workload):
     """A fault-injection workload in which processes repeatedly take one or two permits of a semaphore."""
 
     name = "semaphore"
-    title = f"one or two of {PERMITS} permits at a time"
+    title = f"each process takes one or two of a semaphore's {PERMITS} permits at a time"
     checkers = ("admission", "tokens", "fairness", "orphans", "progress")
     needs = ("weighted",)
     turnstiles = (f"semaphore:{NAME}",)

@@ -25,8 +25,8 @@ class Sets(KeptTwice):
     acknowledged element may be lost.
     """
 
-    # Each element is added to two sets. The one on the server rejects writes from former lock holders, and must never
-    # lose an acknowledged element. The one in an ordinary file shows what is lost without that protection.
+    # This test fills two sets with the same elements, for comparison. The set on the server uses fencing tokens, so no
+    # successful addition may be lost. The set saved in a file has no fencing, and may lose some.
 
     name = LOCK
     title = "elements are added to a set under a lock, and all acknowledged ones must be there"

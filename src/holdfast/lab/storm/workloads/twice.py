@@ -1,7 +1,7 @@
-"""The base class of test workloads that show what fencing tokens add to a lock.
+"""Contains `KeptTwice`, the base class of test workloads that compare writes with and without fencing tokens.
 
-They apply each update to two copies of the data, under one lock. The copy on the server rejects writes from former lock
-holders. The copy in an ordinary file does not.
+These workloads apply each update to two copies of their data, under one lock. The copy on the server rejects writes
+from former lock holders. The copy in an ordinary file does not.
 """
 
 from __future__ import annotations
@@ -38,8 +38,9 @@ class KeptTwice(Workload):
                 self.change(lease)
 
     def change(self, lease: Lease) -> None:
-        """Apply one update to both copies of the test's data, while holding the lock through ``lease``.
+        """Make one update, such as incrementing a counter, while the lock is held. ``lease`` is the lock's lease.
 
-        One copy is protected by fencing tokens. The other copy is an ordinary file.
+        Make the update in two places: on the server, which checks fencing tokens, and in an
+        ordinary file, which does not.
         """
         raise NotImplementedError

@@ -49,8 +49,8 @@ class ClusterAccess(ABC):
 def tls_context(ca_file: str | None = None, ca_text: str | None = None, *, verify: bool = True) -> ssl.SSLContext:
     """Return a TLS context for connecting to a Kubernetes API server.
 
-    ``ca_file`` is a file of trusted CA certificates, and ``ca_text`` gives such certificates as a string. If ``verify``
-    is false, the server's certificate is not checked at all.
+    ``ca_file`` is a file of trusted CA certificates, and ``ca_text`` gives such certificates as a string. The keyword
+    option ``verify=False`` switches off all checks of the server's certificate.
 
     Certificates need not follow RFC 5280 strictly, because those of many clusters do not.
     """

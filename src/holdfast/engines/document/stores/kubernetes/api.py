@@ -19,16 +19,20 @@ from ...store import Throttled
 from .access import ClusterAccess
 
 MAX_CONNECTIONS = 8
-"""Open connections of one process. Calls are short."""
+"""The maximum number of pooled connections to the Kubernetes API server per process. A few are enough, because each
+request needs one only briefly.
+"""
 
 LONGEST_PAUSE_S = 30.0
-"""The longest pause that a client makes because the server asks for one."""
+"""The upper limit, in seconds, on a pause that the server requests with a Retry-After header."""
 
 NOT_READY = (403, 500, 503)
-"""The statuses of ``/readyz`` while a server starts. The right to ask for it comes from a role, too."""
+"""The HTTP statuses that Kubernetes returns for ``/readyz`` while its API server is starting. 403 is among them,
+because even that request is forbidden until the server has loaded its RBAC roles.
+"""
 
 VERBS = ("get", "create", "update", "watch", "delete", "list")
-"""The rights on the leases of its namespace that a client needs."""
+"""The RBAC verbs that holdfast must be allowed to use on the Kubernetes Lease objects in its namespace."""
 
 RULE = f'{{apiGroups: ["coordination.k8s.io"], resources: ["leases"], verbs: [{", ".join(VERBS)}]}}'
 
@@ -122,7 +126,7 @@ class ApiServer:
         return OutcomeUnknown(text) if is_write else Throttled(text, pause_s)
 
     def open_stream(self, timeout_s: float) -> ApiConnection:
-        """Open a connection to the Kubernetes API server for a reply without an end, such as that of a watch."""
+        """Open a connection to the Kubernetes API server for a long-running streaming response, such as a watch."""
         connection = ApiConnection(self.access, timeout_s)
         self._streams.add(connection)
         return connection
@@ -150,7 +154,7 @@ def _split(address: str, what: str, schemes: tuple[str, ...]) -> tuple[SplitResu
 
     Raises `Misuse` if the URL is invalid. ``what`` says in that error message whose address it is.
     """
-    with contextlib.suppress(ValueError):  # its message may quote a part of a password
+    with contextlib.suppress(ValueError):  # hide this error, since it may quote part of a password
         url = urlsplit(address)
         if url.scheme in schemes and url.hostname:
             return url, url.hostname, url.port or (443 if url.scheme == "https" else 80)

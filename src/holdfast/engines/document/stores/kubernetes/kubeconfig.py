@@ -23,10 +23,12 @@ from .....errors import Misuse, Unavailable, Unsupported, shown
 from .access import ClusterAccess, tls_context
 
 PROGRAM_S = 60.0
-"""How long a login program may take."""
+"""The timeout, in seconds, for the external command that supplies Kubernetes credentials (a
+kubeconfig's ``exec`` plugin).
+"""
 
 EARLY_S = 30.0
-"""How long before they expire the credentials of a login program are replaced."""
+"""Credentials from a kubeconfig's ``exec`` plugin are refreshed this many seconds before they expire."""
 
 Fields = Mapping[str, Any]
 
@@ -187,7 +189,9 @@ def _read(file: str | Path, what: str) -> str:
 
 
 def _ask_program(login: Fields, cluster: Fields) -> LoginCredentials:
-    """Run the login program of a managed cluster, and return the credentials that it prints."""
+    """Run an external command to get credentials for a Kubernetes cluster, and return them. ``login`` is the
+    kubeconfig's ``exec`` section, which names the command.
+    """
     version = login.get("apiVersion", "client.authentication.k8s.io/v1")
     spec: dict[str, Any] = {"interactive": False}
     if login.get("provideClusterInfo"):
@@ -227,6 +231,6 @@ def _ask_program(login: Fields, cluster: Fields) -> LoginCredentials:
     except (ValueError, KeyError, TypeError):
         said = " ".join(done.stderr.decode(errors="replace").split())[-300:]
         raise Unavailable(
-            f"the login program {command[0]} of the kubeconfig gave no credentials, and ended with code "
+            f"the kubeconfig's login program {command[0]} gave no credentials, and ended with code "
             f"{done.returncode}: {said}"
         ) from None

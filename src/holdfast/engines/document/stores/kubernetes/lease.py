@@ -8,13 +8,15 @@ from typing import Any
 from ...store import Document
 
 PREFIX = "holdfast."
-"""Begins the name of each object."""
+"""The prefix of the names of all Kubernetes Lease objects that holdfast creates."""
 
 DOCUMENT = "holdfast/document"
-"""The annotation with the text of a document."""
+"""The name of the Kubernetes annotation in which a Lease object stores the JSON of a lock or value."""
 
 KEY = "holdfast/key"
-"""The label by which a watch finds a document."""
+"""The name of the Kubernetes label that identifies which lock or value a Lease object stores. Watch requests
+select objects by this label.
+"""
 
 
 def lease_of(key: str, text: str, version: Any) -> dict[str, Any]:
@@ -30,7 +32,7 @@ def lease_of(key: str, text: str, version: Any) -> dict[str, Any]:
 
 
 def document_in(lease: dict[str, Any]) -> Document:
-    """Return the document that is stored in a Kubernetes Lease object."""
+    """Extract the JSON text that holdfast stored in a Kubernetes Lease object, together with the object's version."""
     metadata = lease["metadata"]
     annotations: dict[str, str] = metadata.get("annotations") or {}
     text = annotations.get(DOCUMENT, "")

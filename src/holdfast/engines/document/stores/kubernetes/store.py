@@ -23,10 +23,12 @@ from .lease import KEY, PREFIX, document_in, lease_of
 from .watch import LeaseWatch
 
 LISTING_S = 10.0
-"""How long the names in a listing are remembered, since its later pages need them."""
+"""For how many seconds the list of Kubernetes Lease names is cached. Kubernetes cannot start a listing after a given
+name. So all names are fetched for the first page, and later pages come from the cache.
+"""
 
 NAMES_ONLY = "application/json;as=Table;v=v1;g=meta.k8s.io"
-"""Asks for a table of names in place of whole objects."""
+"""The value of the Accept header that makes Kubernetes return a table of names instead of whole objects."""
 
 
 class KubernetesStore(DocumentStore):

@@ -25,19 +25,27 @@ from .lease import KEY, PREFIX, document_in, label_of
 log = get_logger("holdfast.kubernetes")
 
 CONNECT_S = 10.0
-"""How long it may take to connect, and until the first reply."""
+"""The timeout, in seconds, for connecting to the Kubernetes API server. The same timeout applies again to the
+start of the server's response.
+"""
 
 STREAM_S = 240
-"""How long one reply of the server goes on. The next request leaves out documents that nobody follows any more."""
+"""How many seconds one Kubernetes watch request stays open. It is then replaced by a new one, which leaves out the
+objects that this client no longer needs.
+"""
 
 LINGER_S = 60.0
-"""How long a document is still reported after it was left, since the client may follow it again soon."""
+"""For how many seconds a Kubernetes Lease object is still watched after this client has unsubscribed from it. The
+client may soon need the same lock again.
+"""
 
 LONGEST_PAUSE_S = 10.0
-"""The longest pause after several failures."""
+"""The upper limit, in seconds, of the backoff before a failed Kubernetes watch request is retried."""
 
 MOST_NAMED = 100
-"""How many documents a request names. If there are more, it asks for all documents of holdfast in the namespace."""
+"""The maximum number of Lease objects that one Kubernetes watch request selects individually. If more are needed, the
+request watches all of holdfast's objects in the namespace.
+"""
 
 
 class LeaseWatch(DocumentWatch):
@@ -54,9 +62,13 @@ class LeaseWatch(DocumentWatch):
         self._report = report
         self._mutex = threading.RLock()  # reentrant: a signal handler may call back into this object
         self._followed: dict[str, float | None] = {}
-        """The labels of the documents to follow. If one was left, the time of that, else None."""
+        """The Kubernetes Lease objects to watch, keyed by the label that identifies each. The value is the time at
+        which this client unsubscribed from the object, or None while it is subscribed.
+        """
         self._covers: Callable[[str], bool] = lambda label: False
-        """Whether the present request asks for a label."""
+        """A function that takes the label of a Kubernetes Lease object, and returns whether the open watch
+        request includes that object.
+        """
         self._connection: ApiConnection | None = None
         self._wake: ThreadQueue[None] = ThreadQueue()
         self._thread: threading.Thread | None = None
@@ -106,7 +118,14 @@ class LeaseWatch(DocumentWatch):
                     pause_s = min(LONGEST_PAUSE_S, 0.05 * 2**failures) * (0.5 + random.random())
                     if isinstance(error, Throttled):
                         pause_s = max(pause_s, error.pause_s)
-                    log.log(30 if isinstance(error, Misuse) else 10, "changes of locks are not reported: %s", error)
+                    log.log(
+                        30 if isinstance(error, Misuse) else 10,
+                        (
+                            "cannot watch Kubernetes Lease objects, so this client may be slow to notice that a lock "
+                            "is free: %s"
+                        ),
+                        error,
+                    )
             except Exception:
                 log.exception(
                     "the watch on Kubernetes Lease objects failed and will restart automatically; until "

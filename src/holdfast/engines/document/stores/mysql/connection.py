@@ -14,7 +14,9 @@ from .....errors import HoldfastError, Misuse, OutcomeUnknown, Unavailable, Unsu
 from ...store import Throttled
 
 NOT_EXECUTED = (ER.LOCK_DEADLOCK, ER.LOCK_WAIT_TIMEOUT, ER.UNKNOWN_COM_ERROR, 3101)
-"""The server rolled the statement back in favour of another one, or its cluster did. Or the node is not ready yet."""
+"""The MySQL error codes which mean that a statement had no effect. Either it was rolled back after a conflict with
+another transaction, or the cluster node is not ready yet.
+"""
 TOO_MANY = (ER.CON_COUNT_ERROR, ER.TOO_MANY_USER_CONNECTIONS, ER.USER_LIMIT_REACHED)
 READ_ONLY = (ER.OPTION_PREVENTS_STATEMENT, 1792, 1836)
 REFUSED = (
@@ -77,13 +79,15 @@ class MySqlConnection:
 
     def _literal(self, value: str) -> str:
         """Quote ``value`` as an SQL string literal."""
-        # PyMySQL would escape each double quote of a document, which takes as long as encoding the document.
+        # Use PyMySQL's escaping only where it is needed, because it is slow on JSON: it escapes every double quote.
         if "'" in value or "\\" in value or not value.isascii():
             return str(self._connection.escape(value))
         return f"'{value}'"
 
     def failure(self, error: Exception) -> HoldfastError:
-        """Return the exception of holdfast for an error of `send`. Close the connection if the outcome is unknown."""
+        """Convert ``error``, raised while sending an SQL statement, to a holdfast exception, and return that. If it is
+        unknown whether the statement was executed, also close the connection.
+        """
         if refusal := self._refusal(error):
             return refusal
         number = number_of(error)
@@ -130,5 +134,5 @@ class MySqlConnection:
 
 
 def number_of(error: Exception) -> int:
-    """Return MySQL's number of an error of PyMySQL, or 0 if it has none."""
+    """Return the MySQL error code in a PyMySQL exception, or 0 if it has none."""
     return error.args[0] if error.args and isinstance(error.args[0], int) else 0

@@ -11,7 +11,7 @@ from ...store import AdvisoryLocks
 from .connection import MySqlConnection
 
 REPLY_S = 5.0
-"""How much longer than the wait itself the reply may take."""
+"""The extra seconds to wait for MySQL's reply to GET_LOCK, on top of the timeout that is passed to GET_LOCK itself."""
 
 
 class NamedLocks(AdvisoryLocks):

@@ -24,7 +24,9 @@ from .named_locks import NamedLocks
 from .settings import parse_url, settings_of
 
 MAX_CONNECTIONS = 8
-"""Open connections of one process. By default a server allows 151, and calls are short."""
+"""The maximum number of pooled MySQL connections per process. It is small because a server allows only 151 by default,
+and each query needs one only briefly.
+"""
 
 CREATE = """
 CREATE TABLE IF NOT EXISTS {table} (
