@@ -1,6 +1,7 @@
 #!/bin/sh
-# tools/sanitize.sh PYTHON [SECONDS]: test the kernel in C with gcc's address and undefined-behaviour sanitizers. This
-# runs the tests that compare it with the kernel in Python, and a fuzz test of SECONDS. Needs gcc and Python.h.
+# Usage: tools/sanitize.sh PYTHON [SECONDS]
+# Test the C extension for consistent hashing under gcc's address and undefined-behaviour sanitizers. This runs the
+# tests that compare it with the Python version, then fuzzes it for SECONDS. Needs gcc and Python.h.
 set -eu
 
 python=$1
@@ -16,8 +17,8 @@ gcc -std=c11 -Wall -Wextra -Wno-unused-parameter -Wno-missing-field-initializers
     -shared -fPIC -DPy_LIMITED_API=0x030B0000 -I"$include" \
     src/holdfast/placement/_kernel.c -o "$folder/holdfast/placement/_kernel.abi3.so"
 
-# With Python's own allocator, the sanitizer would miss accesses beside a block. Leaks are not checked, since Python
-# does not free all its memory at exit.
+# Use malloc, because Python's own allocator would hide out-of-bounds accesses from the sanitizer. Leaks are not
+# checked, since Python does not free all its memory at exit.
 export PYTHONPATH="$folder" PYTHONMALLOC=malloc ASAN_OPTIONS=detect_leaks=0:allocator_may_return_null=1
 LD_PRELOAD="$(gcc -print-file-name=libasan.so) $(gcc -print-file-name=libubsan.so)"
 export LD_PRELOAD

@@ -1,6 +1,7 @@
 #!/bin/sh
-# tools/server_versions.sh FOLDER: install the newest and the oldest servers that holdfast works with.
-# Each server gets a folder of its own, such as FOLDER/newest/redis/bin. Those that are there already are kept.
+# Usage: tools/server_versions.sh FOLDER
+# Install the newest and the oldest supported versions of the servers that holdfast works with. Each gets its own
+# folder, such as FOLDER/newest/redis/bin. Servers that are already installed there are skipped.
 set -eu
 
 mkdir -p "$1"
@@ -10,7 +11,8 @@ machine=$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/')
 say() { echo "holdfast: $*" >&2; }
 has() { command -v "$1" >/dev/null 2>&1; }
 
-# Run the function $1 with the other arguments, the first of which is the folder to fill. Leave no half-filled folder.
+# install METHOD NAME ARGUMENT: install one server into $root/NAME. METHOD is one of the four functions below. If it
+# fails, remove the incomplete folder and add NAME to $failed.
 install() {
     how=$1 name=$2
     shift 2
@@ -27,7 +29,7 @@ conda() { # conda FOLDER PACKAGE
     micromamba create --yes --quiet --prefix "$1" --channel conda-forge --override-channels "$2"
 }
 
-maven() { # maven FOLDER VERSION: ZooKeeper, and what its package only names as provided
+maven() { # maven FOLDER VERSION: download ZooKeeper, and the dependencies that it marks as "provided"
     mkdir -p "$1"
     cat >"$1/pom.xml" <<END
 <project><modelVersion>4.0.0</modelVersion><groupId>local</groupId><artifactId>local</artifactId><version>1</version>
@@ -42,7 +44,7 @@ END
         org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies && mv "$1/jars" "$1/bin"
 }
 
-release() { # release FOLDER VERSION: etcd, as its makers publish it
+release() { # release FOLDER VERSION: download an official release of etcd
     name=etcd-v$2-linux-$machine
     mkdir -p "$1"
     curl --fail --silent --show-error --location --output "$1/archive" \
@@ -50,7 +52,7 @@ release() { # release FOLDER VERSION: etcd, as its makers publish it
         tar -xzf "$1/archive" -C "$1" && mv "$1/$name" "$1/bin"
 }
 
-source() { # source FOLDER VERSION: Redis, compiled here
+source() { # source FOLDER VERSION: build Redis from source
     git clone --quiet --depth 1 --branch "$2" https://github.com/redis/redis "$1" &&
         make -C "$1/src" MALLOC=libc OPTIMIZATION=-O1 redis-server redis-sentinel &&
         mkdir "$1/bin" && cp "$1/src/redis-server" "$1/src/redis-sentinel" "$1/bin"

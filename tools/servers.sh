@@ -1,6 +1,8 @@
 #!/bin/sh
-# Install the servers, and the browser, that tests start by themselves. Their services are not started, now or at boot.
-# With --if-possible, a server that cannot be installed is no error: print what to do. The tests that need it are skipped.
+# Install the servers and the browser that the tests need. The tests start these themselves, so no system service is
+# started, now or at boot.
+# With --if-possible, a failed installation only prints advice and is not an error. Tests that need the missing server
+# are then skipped.
 set -eu
 
 policy=/usr/sbin/policy-rc.d
@@ -8,7 +10,7 @@ before=$policy.before-holdfast
 mark="# written by holdfast while it installs test servers: no service may start"
 log=/dev/null
 
-# For each server: a command or file that exists if it is installed, its Debian package, and the service to disable.
+# Each line has a command or file that shows that the server is installed, its package, and any service to disable.
 servers="
 redis-server                        redis-server          redis-server
 redis-sentinel                      redis-sentinel        redis-sentinel
@@ -31,7 +33,7 @@ consul                              consul
 say() { echo "holdfast: $*" >&2; }
 has() { command -v "$1" >/dev/null 2>&1; }
 is_there() {
-    for sign in $1; do # the shell replaces a pattern by the files that match it
+    for sign in $1; do # unquoted, so that the shell expands wildcards
         has "$sign" || [ -e "$sign" ] && return 0
     done
     case $1 in
@@ -46,6 +48,7 @@ missing() {
     done
 }
 
+# Report that the installation failed, and exit. With --if-possible, the exit status is 0.
 cannot() {
     if [ "${mode:-}" = --if-possible ]; then
         say "not installed: $wanted- the tests that need these are skipped. $1"
@@ -64,8 +67,10 @@ restore() {
     fi
 }
 
+# Keep Debian packages from starting their services, by installing a policy-rc.d script until this script exits.
 no_service_starts() {
-    # A file with our mark was left by a run that was killed. The original file is still in $before then.
+    # Back up the existing policy, unless it contains $mark. In that case a killed run left it behind, and the original
+    # is already in $before.
     if [ -e "$policy" ] && ! grep -qF "$mark" "$policy"; then
         mv -f "$policy" "$before"
     fi
@@ -113,7 +118,7 @@ install_from_npm() { # install_from_npm PACKAGE: its program goes into /usr/loca
 }
 
 install_package() {
-    case $1 in # Debian has no package of the first ones
+    case $1 in # the packages named here are not in Debian
     kubernetes-server) install_from_conda "$1" kube-apiserver --no-deps ;;
     mongodb) install_from_conda "$1" mongod ;;
     minio-server) install_from_conda "$1" minio --no-deps ;;
@@ -141,8 +146,8 @@ say "installing, without starting services: $wanted"
 no_service_starts
 export DEBIAN_FRONTEND=noninteractive
 log=$(mktemp)
-apt-get update -qq >"$log" 2>&1 || true # the package lists may be recent enough
-for package in $wanted; do # one by one: a package that this release lacks does not stop the others
+apt-get update -qq >"$log" 2>&1 || true # on failure, try the existing package lists
+for package in $wanted; do # one at a time, so that an unavailable package does not block the others
     if ! install_package "$package" >>"$log" 2>&1; then
         cat "$log" >&2
         failed="${failed:-}$package "

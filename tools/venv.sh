@@ -1,7 +1,10 @@
 #!/bin/sh
-# tools/venv.sh FOLDER EXTRAS: make a virtual environment in FOLDER, with this clone of holdfast installed as editable.
-# Use $PYTHON, or else the newest Python found, or else uv if there is no Python 3.11 with the module venv.
-# VERSIONS=highest upgrades all packages, and VERSIONS=lowest-direct takes the lowest that pyproject.toml allows.
+# Usage: tools/venv.sh FOLDER EXTRAS
+# Create a virtual environment in FOLDER, and install this checkout of holdfast into it in editable mode.
+# It uses $PYTHON if set, and otherwise the newest Python found. If there is no Python 3.11 or later with the venv
+# module, it uses uv.
+# VERSIONS=highest upgrades all packages. VERSIONS=lowest-direct installs the lowest versions that pyproject.toml
+# allows.
 set -eu
 
 venv=$1
@@ -11,7 +14,7 @@ say() { echo "holdfast: $*" >&2; }
 fail() { say "$@"; exit 1; }
 has() { command -v "$1" >/dev/null 2>&1; }
 
-# A command of that name may be a shim of a version manager that fails, or the stub of macOS. So run each candidate.
+# Test each Python by running it. The command may exist but be a broken version manager shim, or the macOS stub.
 fits() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' </dev/null >/dev/null 2>&1; }
 whole() { "$1" -c 'import ensurepip, ssl, venv' </dev/null >/dev/null 2>&1; }
 
@@ -24,7 +27,7 @@ find_python() {
     python=
     for name; do
         fits "$name" || continue
-        [ -n "$python" ] || python=$name # the first that fits, unless a later one also has venv
+        [ -n "$python" ] || python=$name # the fallback, in case no suitable Python has the venv module
         if whole "$name"; then
             python=$name
             return
@@ -33,7 +36,7 @@ find_python() {
 }
 
 apt_install() {
-    apt-get update -qq >/dev/null || true # the package lists may be recent enough
+    apt-get update -qq >/dev/null || true # on failure, try the existing package lists
     DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends "$1" >/dev/null
 }
 
@@ -69,7 +72,7 @@ if ! fits "$venv/bin/python"; then
     create
 fi
 say "installing holdfast[$extras] into $venv"
-rm -f src/holdfast/placement/_kernel*.so # built again now; if that fails, the last lines print a warning
+rm -f src/holdfast/placement/_kernel*.so # force a rebuild; a failure causes the warning at the end
 if [ -n "${VERSIONS:-}" ]; then # pip cannot choose the lowest versions
     has uv || "$venv/bin/python" -m pip install --quiet --disable-pip-version-check uv
     uv=$(command -v uv || echo "$venv/bin/uv")

@@ -1,6 +1,7 @@
 #!/bin/sh
-# tools/with_servers.sh FOLDER COMMAND…: run a command, such as pytest, whose tests start the servers in FOLDER.
-# FOLDER/redis/bin, for example, has the programs of Redis. An engine without a folder there uses the installed servers.
+# Usage: tools/with_servers.sh FOLDER COMMAND…
+# Run a command such as pytest, and make its tests use the server programs in FOLDER. For example, those of Redis are in
+# FOLDER/redis/bin. For a server without such a subfolder, the tests use the one installed on the system.
 set -eu
 
 folder=$(cd "$1" && pwd)

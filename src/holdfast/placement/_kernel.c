@@ -1,7 +1,16 @@
-/* The kernel in C: the hot paths of all placements. `_kernel.py` does the same in plain Python; read that file first.
- * Python imports this module instead of that file if it could be built. It uses only the limited API of CPython 3.11,
- * so that one binary works with every later version. Free-threaded builds of Python have no limited API; for them the
- * same source is compiled without it (see setup.py). */
+/* The speed-critical code of consistent hashing, in C. `_kernel.py` implements the same in plain Python, so read that
+ * file first. Python imports this module instead of that file if it could be built.
+ *
+ * These terms are used here and in the headers:
+ *
+ *   placement  an object that assigns keys to nodes, such as a hash ring
+ *   place      the 64-bit hash of a key
+ *   slot       the index of a node in the placement's tuple of node names; a slot may be empty
+ *   finder     the core of an algorithm: it maps a key's hash to a slot
+ *   Table      an immutable snapshot of a placement: its hash function, its finder and its node names
+ *
+ * The module uses only the limited API of CPython 3.11, so one binary works with every later version. Free-threaded
+ * builds of Python have no limited API. For them, the same source is compiled without it (see setup.py). */
 
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
@@ -69,7 +78,7 @@ lookup_get_table(PyObject *self, void *closure)
 static int
 lookup_set_table(PyObject *self, PyObject *value, void *closure)
 {
-    /* Only the type Table has this function as its tp_dealloc, and it can't be subclassed. */
+    /* Recognize a Table by its tp_dealloc. No other type has that function, and Table cannot be subclassed. */
     if (value == NULL || PyType_GetSlot(Py_TYPE(value), Py_tp_dealloc) != (void *)table_dealloc) {
         PyErr_SetString(PyExc_TypeError, "_table is a Table");
         return -1;
@@ -87,8 +96,8 @@ lookup_set_table(PyObject *self, PyObject *value, void *closure)
 #if !HAS_GIL
     wait_for_readers();
 #if PY_VERSION_HEX >= 0x030E0000
-    /* Have Python keep no count of the references that running functions have to this placement, since all threads would
-     * write to that count at each lookup. The garbage collector frees the placement. Python 3.13 cannot do this. */
+    /* Enable deferred reference counting for this placement. Otherwise every lookup in every thread would write to the
+     * same reference count. The garbage collector then frees the placement. This needs Python 3.14. */
     if (old == NULL) {
         PyUnstable_Object_EnableDeferredRefcount(self);
     }
@@ -98,6 +107,7 @@ lookup_set_table(PyObject *self, PyObject *value, void *closure)
     return 0;
 }
 
+/* Raise the error for a lookup in a placement that has no nodes. Always return NULL. */
 static PyObject *
 refuse_empty(PyObject *self)
 {
@@ -109,7 +119,7 @@ refuse_empty(PyObject *self)
     return NULL;
 }
 
-/* Read the arguments of get_node if there are others than the key alone. */
+/* Parse the arguments of get_node. The usual call, with one positional key and nothing else, skips this function. */
 static int
 get_node_arguments(PyObject *const *args, Py_ssize_t nargs, PyObject *kwnames, PyObject **key, PyObject **exclude)
 {
@@ -141,8 +151,11 @@ get_node_arguments(PyObject *const *args, Py_ssize_t nargs, PyObject *kwnames, P
 }
 
 #if !HAS_GIL
-/* Return a new reference to the name of a key's node without writing to anything that all threads share. Return NULL
- * without an error if the key, the table or the moment needs the usual way. */
+/* Return a new reference to the name of a key's node. This is the fast path for free-threaded Python: it writes to no
+ * memory that all threads share.
+ *
+ * Return NULL, with no exception set, if the caller must use the general path. That happens for an unusual key type, a
+ * hash function or finder written in Python, or when `begin_reading` fails. */
 static inline PyObject *
 name_without_sharing(PyObject *self, PyObject *key)
 {
@@ -151,7 +164,7 @@ name_without_sharing(PyObject *self, PyObject *key)
     int usual = hash_usual(key, &place);
     ReaderSlot *reader = usual > 0 ? begin_reading() : NULL;
     if (reader == NULL) {
-        PyErr_Clear(); /* the usual way raises the error again */
+        PyErr_Clear(); /* the general path will raise the error again */
         return NULL;
     }
     const Table *table = _Py_atomic_load_ptr(&((Lookup *)self)->table);
@@ -199,7 +212,8 @@ lookup_get_node(PyObject *self, PyObject *const *args, Py_ssize_t nargs, PyObjec
     return name;
 }
 
-/* Fill `slots` with the slots of all keys. Return a new reference to the table in which they were found. */
+/* Look up the slot of each key, and store the results in `slots`. Return a new reference to the Table that was used. On
+ * success, the caller must free `slots->slot`. */
 static Table *
 lookup_slots(PyObject *self, PyObject *keys, Slots *slots)
 {
@@ -274,8 +288,8 @@ static PyMethodDef lookup_methods[] = {
 };
 
 /* own_methods(cls): give a subclass of Lookup its own descriptors for the methods that it inherits from Lookup. CPython
- * has a faster way to call a method in C if the class of the object is the one in the descriptor. With inherited
- * descriptors a lookup would take half as long again. */
+ * calls a C method faster if the object's class is exactly the one in the descriptor. With inherited descriptors, a
+ * lookup would take 50% longer. */
 static PyObject *
 kernel_own_methods(PyObject *self, PyObject *cls)
 {
@@ -330,7 +344,8 @@ kernel_xxh64(PyObject *self, PyObject *args)
     return PyLong_FromUnsignedLongLong(hash);
 }
 
-/* points_of(raw, start, stop): hash `raw`, followed by a number in four little-endian bytes, for each number. */
+/* points_of(raw, start, stop): return the ring positions of a node's virtual nodes with numbers in range(start, stop).
+ * Each position is the hash of the node's name `raw`, followed by the number as four little-endian bytes. */
 static PyObject *
 kernel_points_of(PyObject *self, PyObject *args)
 {
@@ -521,7 +536,7 @@ kernel_exec(PyObject *self)
     }
     Py_DECREF(lookup);
 #if !HAS_GIL && !defined(_MSC_VER)
-    static int is_registered; /* once for all interpreters of the process */
+    static int is_registered; /* register the fork handler once per process, not once per interpreter */
     if (!is_registered) {
         is_registered = 1;
         pthread_atfork(NULL, NULL, free_reader_slots);
@@ -579,7 +594,8 @@ static PyMethodDef kernel_functions[] = {
     {NULL},
 };
 
-/* PyInit__kernel fills in two more slots if this version of Python knows them. Python 3.11 rejects unknown slots. */
+/* The first two empty entries are placeholders. PyInit__kernel fills them in if the running Python supports those
+ * module slots. Python 3.11 rejects slots that it does not know. */
 static PyModuleDef_Slot kernel_slots[] = {
     {Py_mod_exec, kernel_exec},
     {0},
@@ -604,7 +620,7 @@ PyInit__kernel(void)
 {
     enum { MULTIPLE_INTERPRETERS = 3, GIL = 4 }; /* the limited API of 3.11 does not define names for these slots */
     if (Py_Version >= 0x030C0000) {
-        kernel_slots[1] = (PyModuleDef_Slot){MULTIPLE_INTERPRETERS, (void *)2}; /* with a GIL for each */
+        kernel_slots[1] = (PyModuleDef_Slot){MULTIPLE_INTERPRETERS, (void *)2}; /* supports a GIL per interpreter */
     }
     if (Py_Version >= 0x030D0000) {
         kernel_slots[2] = (PyModuleDef_Slot){GIL, (void *)1}; /* needs no GIL */

@@ -1,4 +1,5 @@
-/* Definitions that all parts of the kernel use: objects, finders, and integers from a buffer or a sequence. */
+/* Definitions shared by all parts of the C extension: its module state, the base type Finder, and reading arrays of
+ * integers from Python. The comment at the top of _kernel.c explains the terms. */
 
 #ifndef HOLDFAST_KERNEL_BASE_H
 #define HOLDFAST_KERNEL_BASE_H
@@ -22,7 +23,8 @@ typedef struct {
     PyTypeObject *finder, *native, *ring, *walk, *table;
 } Module;
 
-/* These enclose steps that must not be interrupted by other threads. With a GIL that is always so. */
+/* LOCK and UNLOCK enclose a critical section on the object `op`. With a GIL no lock is needed, so they only open and
+ * close a block. */
 #ifdef Py_GIL_DISABLED
 #define LOCK(op) Py_BEGIN_CRITICAL_SECTION(op)
 #define UNLOCK() Py_END_CRITICAL_SECTION()
@@ -48,8 +50,8 @@ free_object(PyObject *op)
     Py_DECREF(type);
 }
 
-/* Finds the slot that a key belongs to, by the key's hash. A finder never changes. `find` is NULL for a finder in
- * Python. */
+/* The base type of all finders. A finder is immutable, and maps a key's hash (`place`) to the index of a node (its
+ * slot). `find` is NULL if the finder is written in Python. */
 typedef struct Finder {
     PyObject_HEAD
     uint32_t (*find)(const struct Finder *self, uint64_t place);
@@ -68,7 +70,7 @@ finder_find_method(PyObject *self, PyObject *given)
     return PyLong_FromUnsignedLong(finder->find(finder, place));
 }
 
-/* Return a memoryview of the first `count` items of an array that a bytes object contains. */
+/* Return a typed memoryview of the first `count` items in `bytes`. `format` is their type code, as in `struct`. */
 static PyObject *
 view_of(PyObject *bytes, const char *format, Py_ssize_t count)
 {
@@ -80,7 +82,7 @@ view_of(PyObject *bytes, const char *format, Py_ssize_t count)
     return view;
 }
 
-/* -- integers from Python: a buffer that is read in place, or a sequence that is copied */
+/* -- arrays of integers from Python: a buffer is read in place, and any other sequence is copied */
 
 typedef struct {
     const char *at; /* the first number */
@@ -126,7 +128,8 @@ drop_numbers(Numbers *numbers)
     PyBuffer_Release(&numbers->view); /* does nothing if there is no buffer */
 }
 
-/* Use `given` if it is a buffer with one dimension of integers in this machine's byte order. Return whether it is. */
+/* Point `numbers` at the data of `given`, if that is a one-dimensional buffer of integers in native byte order. Return
+ * 1 if it is, and otherwise 0 with no exception set. */
 static int
 take_buffer(PyObject *given, Numbers *numbers)
 {
@@ -156,7 +159,8 @@ take_buffer(PyObject *given, Numbers *numbers)
     return 1;
 }
 
-/* Read numbers from 0 to 2**64 - 1 from a buffer or a sequence. */
+/* Read integers in the range 0 to 2**64 - 1 from a buffer or a sequence. The caller must call `drop_numbers`
+ * afterwards, even after an error. */
 static int
 take_numbers(PyObject *given, Numbers *numbers)
 {

@@ -1,4 +1,5 @@
-/* Lookups of many keys in one call. The keys are collected with the GIL held, and looked up without it. */
+/* Looking up the nodes of many keys in one call. The keys are read with the GIL held. For a large batch, the GIL is
+ * then released during the lookups. */
 
 #ifndef HOLDFAST_KERNEL_BATCH_H
 #define HOLDFAST_KERNEL_BATCH_H
@@ -8,10 +9,10 @@
 #include "_kernel_table.h"
 
 enum {
-    BLOCK = 256,    /* how many integers are hashed, and then looked up together */
-    FEW = 1 << 10,  /* the GIL is kept for up to so many keys, as getting it back may take 5 ms */
-    MUCH = 1 << 18, /* the GIL is kept for keys with up to so many bytes in all */
-    MANY = 1 << 20  /* after so many integers, signals such as Ctrl-C are checked */
+    BLOCK = 256,    /* integer keys are hashed and looked up in blocks of this size */
+    FEW = 1 << 10,  /* release the GIL only for more keys than this, since getting it back may take 5 ms */
+    MUCH = 1 << 18, /* also release the GIL if the long keys add up to more bytes than this */
+    MANY = 1 << 20  /* check for signals such as Ctrl-C after this many integer keys */
 };
 
 typedef struct {
@@ -19,6 +20,7 @@ typedef struct {
     Py_ssize_t count, room;
 } Slots;
 
+/* Grow the result array `slots`, if necessary, so that `more` further items fit. */
 static int
 make_room(Slots *slots, Py_ssize_t more)
 {
@@ -70,6 +72,7 @@ add_each(const Table *table, PyObject *keys, Slots *slots)
 
 /* -- buffers of integers */
 
+/* Look up an array of integer keys without creating Python objects. This needs a finder in C and the default hash. */
 static int
 add_integers(const Table *table, const Numbers *numbers, Slots *slots)
 {
@@ -98,6 +101,7 @@ add_integers(const Table *table, const Numbers *numbers, Slots *slots)
     return 0;
 }
 
+/* Look up an array of integer keys one by one, for a finder or hash function that is written in Python. */
 static int
 add_each_integer(const Table *table, const Numbers *numbers, Slots *slots)
 {
@@ -114,31 +118,30 @@ add_each_integer(const Table *table, const Numbers *numbers, Slots *slots)
     return 0;
 }
 
-/* -- lists, tuples and other iterables, in chunks that are collected with the GIL held, and looked up without it
+/* -- lists, tuples and other iterables, which are processed in chunks
  *
- * Each key is an object somewhere in memory, and reading it from there takes the most time. So a short key is hashed as
- * soon as it is read, with the GIL held. Copying it, or keeping a reference and hashing it later, would take as long.
- * Long keys are kept, and hashed without the GIL.
- */
+ * Each key is a separate object, and fetching it from memory takes most of the time. So a short key is hashed as soon
+ * as it is read, with the GIL held. Copying it, or keeping a reference to hash it later, would be no faster. Long keys
+ * are set aside and hashed later, when the GIL can be released. */
 
 enum {
-    SHORT = 128,         /* the size of a short key in bytes, at most */
-    AHEAD_BY = 16,       /* a key is prefetched into the cache while the key so many places before it is read */
-    LAST_CHUNK = 1 << 16 /* keys in a large chunk: a few ms with the GIL, as long as other threads may keep it */
+    SHORT = 128,         /* the maximum size of a short key, in bytes */
+    AHEAD_BY = 16,       /* how many keys ahead to prefetch into the CPU cache */
+    LAST_CHUNK = 1 << 16 /* keys per large chunk; holds the GIL for a few ms, like any thread's time slice */
 };
 
 typedef struct {
     PyObject *key;
     const char *data;
     size_t size;
-    Py_ssize_t at; /* the index in `places` for its hash */
+    Py_ssize_t at; /* where in `Batch.places` to store the hash of this long key */
 } Kept;
 
 typedef struct {
-    PyObject *keys;   /* a list or a tuple, or else NULL */
+    PyObject *keys;   /* the keys, if they are a list or tuple that is read by index; otherwise NULL */
     PyObject *each;   /* an iterator over the keys, if `keys` is NULL */
     Py_ssize_t next;  /* the index in `keys` of the next key */
-    int changed;      /* whether other code ran, which may have changed the length of the list */
+    int changed;      /* whether Python code may have run and changed the length of the list */
     uint64_t *places; /* the hashes of the keys */
     Py_ssize_t count, room;
     Kept *kept;
@@ -147,8 +150,8 @@ typedef struct {
     uint64_t first[FEW]; /* the hashes of the first chunk */
 } Batch;
 
-/* Prepare for the next chunk. The first one is small, and needs no memory from the heap. Later ones are large, so that
- * the GIL is seldom released. */
+/* Prepare for the next chunk of keys. The first chunk is small and needs no heap memory. Later chunks are large, so
+ * that the GIL is seldom released. */
 static int
 batch_begin(Batch *batch)
 {
@@ -168,6 +171,7 @@ batch_begin(Batch *batch)
     return 0;
 }
 
+/* Set a long key aside, with a reference to it, so that `batch_find` can hash it later. */
 static int
 batch_keep(Batch *batch, PyObject *key, const char *data, size_t size)
 {
@@ -229,6 +233,7 @@ batch_gather_each(Batch *batch, const Table *table)
     return PyErr_Occurred() ? -1 : 0;
 }
 
+/* Read keys until the current chunk is full or no keys are left. */
 static int
 batch_gather(Batch *batch, const Table *table)
 {
@@ -258,6 +263,7 @@ batch_gather(Batch *batch, const Table *table)
     return 0;
 }
 
+/* Hash the chunk's long keys, then look up all of its keys. This function does not need the GIL. */
 static void
 batch_find(const Batch *batch, const Finder *finder, uint32_t *slots)
 {
@@ -284,7 +290,7 @@ add_batch(const Table *table, PyObject *keys, Slots *slots)
     memset(&batch, 0, offsetof(Batch, first));
     int failed, full;
     if (PyTuple_CheckExact(keys) || (HAS_GIL && PyList_CheckExact(keys))) {
-        batch.keys = keys; /* not for a list without a GIL: another thread could change its length at any time */
+        batch.keys = keys; /* without a GIL, a list needs an iterator: another thread could resize it */
     }
     else if ((batch.each = PyObject_GetIter(keys)) == NULL) {
         return -1;
@@ -312,6 +318,7 @@ add_batch(const Table *table, PyObject *keys, Slots *slots)
     return failed ? -1 : 0;
 }
 
+/* Look up all keys, by the fastest method that suits their container and the table. Store the results in `slots`. */
 static int
 slots_of(const Table *table, PyObject *keys, Slots *slots)
 {

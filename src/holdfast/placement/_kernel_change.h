@@ -1,4 +1,4 @@
-/* Making rings: from unsorted points, or from another ring by adding and removing a few points. */
+/* Building a hash ring, either from unsorted points or from another ring by adding and removing a few points. */
 
 #ifndef HOLDFAST_KERNEL_CHANGE_H
 #define HOLDFAST_KERNEL_CHANGE_H
@@ -6,8 +6,8 @@
 #include "_kernel_base.h"
 #include "_kernel_ring.h"
 
-/* Sort the points with a radix sort, eight bits at a time, and their owners with them. `owners` may be NULL. The time
- * does not depend on the order of the points. */
+/* Sort the points with a radix sort, eight bits at a time. Reorder `owners` to match, unless it is NULL. The running
+ * time does not depend on the order of the points. */
 static int
 sort_points(uint64_t *points, uint32_t *owners, size_t count)
 {
@@ -80,8 +80,8 @@ sorted_numbers(const Numbers *numbers)
     return sorted;
 }
 
-/* Return 1 if the name in slot `one` sorts before that in slot `other`, else 0, or -1 with an error if a slot is empty.
- * */
+/* Return 1 if `names[one]` sorts before `names[other]`, and otherwise 0. Return -1 with an exception set if either slot
+ * has no node. */
 static int
 name_before(PyObject *names, uint32_t one, uint32_t other)
 {
@@ -93,7 +93,8 @@ name_before(PyObject *names, uint32_t one, uint32_t other)
     return order < 0;
 }
 
-/* Sort equal points by the names of their owners. Good 64-bit hashes give no equal points, and weak ones only a few. */
+/* Break ties between equal points by the names of their nodes. Insertion sort is enough: a good 64-bit hash gives no
+ * ties, and a weak one only a few. */
 static int
 order_ties(const uint64_t *points, uint32_t *owners, Py_ssize_t count, PyObject *names)
 {
@@ -163,10 +164,10 @@ done:
     return (PyObject *)ring;
 }
 
-/* -- changing a ring: a copy with some points added and removed. Long runs of the old ring are copied at once. */
+/* -- changing a ring. The result is a new ring; unchanged stretches of the old one are copied in bulk. */
 
-/* Store the index in the old ring of each removed point, and return how many there are. Points that `slot` does not
- * have are ignored. `removed` and the result are in ascending order. */
+/* Find the points `removed` in the ring, store their indexes in `at`, and return how many were found. Skip points that
+ * the node `slot` does not own. `removed` must be sorted, and `at` will be sorted too. */
 static Py_ssize_t
 find_removed(const Ring *ring, uint32_t slot, const uint64_t *removed, Py_ssize_t count, size_t *at)
 {
@@ -174,7 +175,7 @@ find_removed(const Ring *ring, uint32_t slot, const uint64_t *removed, Py_ssize_
     for (Py_ssize_t i = 0; i < count; i++) {
         size_t here = ring_position(ring, removed[i]);
         if (found && here <= at[found - 1]) {
-            here = at[found - 1] + 1; /* this point is removed twice */
+            here = at[found - 1] + 1; /* `removed` lists this value again, so look for its next occurrence */
         }
         while (here < (size_t)ring->count && ring->points[here] == removed[i] && ring->owners[here] != slot) {
             here++;
@@ -186,7 +187,7 @@ find_removed(const Ring *ring, uint32_t slot, const uint64_t *removed, Py_ssize_
     return found;
 }
 
-/* Store for each added point the index of the point in the old ring that follows it. */
+/* Find where to insert each point of `added`. Store in `at` the index of the existing point that will follow it. */
 static int
 find_added(const Ring *ring, uint32_t slot, const uint64_t *added, Py_ssize_t count, PyObject *names, size_t *at)
 {
@@ -213,6 +214,7 @@ typedef struct {
     uint32_t slot;
 } Edit;
 
+/* Copy the points and owners of the ring `old` to the given arrays, applying the additions and removals in `edit`. */
 static void
 ring_merge(const Ring *old, const Edit *edit, uint64_t *points, uint32_t *owners)
 {
@@ -220,7 +222,7 @@ ring_merge(const Ring *old, const Edit *edit, uint64_t *points, uint32_t *owners
     Py_ssize_t a = 0, r = 0;
     for (;;) {
         int adds = a < edit->added_count, removes = r < edit->removed_count;
-        if (adds && removes) { /* the one that comes first in the ring is next */
+        if (adds && removes) { /* apply whichever change comes first in the ring */
             adds = edit->added_at[a] <= edit->removed_at[r];
         }
         size_t stop = adds ? edit->added_at[a] : removes ? edit->removed_at[r] : (size_t)old->count;
@@ -242,12 +244,13 @@ ring_merge(const Ring *old, const Edit *edit, uint64_t *points, uint32_t *owners
     }
 }
 
-/* Copy the old guide, and change each entry by the number of points that were added and removed below it. */
+/* Derive the new ring's `guide` index from the old one. Each entry shifts by the number of points added before it,
+ * minus the number removed. Both guides must have the same size. */
 static void
 ring_merge_guide(const Ring *old, const Edit *edit, Ring *ring)
 {
     uint64_t tops = UINT64_C(1) << (64 - ring->shift), next = 0;
-    uint32_t moved = 0; /* the difference modulo 2**32, since it may be negative */
+    uint32_t moved = 0; /* points added minus points removed so far; a negative value wraps around */
     Py_ssize_t a = 0, r = 0;
     for (;;) {
         uint64_t add = a < edit->added_count ? edit->added[a] >> ring->shift : tops;
@@ -269,7 +272,8 @@ ring_merge_guide(const Ring *old, const Edit *edit, Ring *ring)
     }
 }
 
-/* changed(slot, added, removed, names) */
+/* changed(slot, added, removed, names): return a copy of the ring in which the node `slot` has gained the points
+ * `added` and lost the points `removed`. */
 static PyObject *
 ring_changed(PyObject *self, PyObject *args)
 {

@@ -1,4 +1,4 @@
-/* Filling the table of Maglev, as `maglev._fill` does in Python. */
+/* Building the lookup table for Maglev hashing, as `maglev._fill` does in Python. */
 
 #ifndef HOLDFAST_KERNEL_FILL_H
 #define HOLDFAST_KERNEL_FILL_H
@@ -9,14 +9,15 @@
 
 typedef struct {
     uint32_t *at, *steps, *slots, count; /* for each node: its next entry in the table, its step, and its slot */
-    double *shares, *due, largest;       /* each node's share of the turns, and when it is due; NULL if all are equal */
+    double *shares, *due, largest;       /* each node's weight, and when its turn is due; NULL if weights are equal */
 } Nodes;
 
-/* Fill the table. Return 0 if that fails, because a node's steps do not lead to a free entry. */
+/* Fill the table by letting the nodes take turns at claiming a free entry. A node with a higher weight gets more turns.
+ * Return 1 on success, or 0 if a node's step size never leads it to a free entry. */
 static int
 fill_table(const Nodes *nodes, uint32_t *entries, uint32_t size)
 {
-    memset(entries, 0xFF, (size_t)size * sizeof *entries); /* UINT32_MAX: free */
+    memset(entries, 0xFF, (size_t)size * sizeof *entries); /* UINT32_MAX marks a free entry */
     for (uint32_t filled = 0, number = 1;; number++) {
         for (uint32_t i = 0; i < nodes->count; i++) {
             if (nodes->shares != NULL) {
@@ -42,7 +43,7 @@ fill_table(const Nodes *nodes, uint32_t *entries, uint32_t size)
     }
 }
 
-/* Read and check the nodes' shares of the turns. */
+/* Read and validate the nodes' relative weights. Each must be between 0 and 1, and at least one must be above 0. */
 static int
 take_shares(Nodes *nodes, PyObject *given)
 {
@@ -71,8 +72,8 @@ take_shares(Nodes *nodes, PyObject *given)
     return PyErr_Occurred() ? -1 : 0;
 }
 
-/* fill(size, at, steps, slots, shares or None): return the table as an array. Return None if this machine computes
- * doubles with another precision than IEEE's, since the result could then differ from that of other machines. */
+/* fill(size, at, steps, slots, shares or None): return the Maglev table as an array. Return None if this machine does
+ * not compute doubles in exactly IEEE double precision. Its table could then differ from that of other machines. */
 static PyObject *
 kernel_fill(PyObject *self, PyObject *args)
 {

@@ -1,5 +1,6 @@
-/* The finders of all algorithms but the ring. Each does the same as the method `find` of a class in Python. That class
- * also computes the state of the finder, and passes it to the function `native`. */
+/* The lookup functions of all consistent hashing algorithms except the hash ring. Each maps a key's hash to a node's
+ * slot, exactly like the method `find` of a Python class. That class also computes the algorithm's data, and passes it
+ * to the function `native` at the end of this file. */
 
 #ifndef HOLDFAST_KERNEL_FINDERS_H
 #define HOLDFAST_KERNEL_FINDERS_H
@@ -12,6 +13,7 @@
 
 #define GOLDEN UINT64_C(0x9E3779B97F4A7C15)
 
+/* A finder in C. What its fields mean depends on the algorithm, and is explained at each lookup function below. */
 typedef struct {
     Finder base;
     uint64_t *wide;
@@ -21,7 +23,8 @@ typedef struct {
     Ring *ring;
 } Native;
 
-/* Return the bucket that follows `bucket` in jump consistent hashing. */
+/* Return the next bucket that a key jumps to in jump consistent hashing. `value` is the state of the key's random
+ * number generator, and is advanced. */
 static inline uint64_t
 jump_on(uint64_t bucket, uint64_t *value)
 {
@@ -40,13 +43,14 @@ jump_find(const Finder *self, uint64_t place)
     return (uint32_t)bucket;
 }
 
-/* Choose: `narrow` says which slots have a node. `jump.walk` in Python explains the order of the slots. */
+/* -- the algorithm Choose: jump hashing that allows empty slots. `narrow[slot]` is 1 if the slot has a node. */
 
 typedef struct {
     uint32_t slot, index;
 } Inserted;
 
-/* Record the position at which a slot is inserted, unless it has one already. The records are sorted by slot. */
+/* Record that `slot` is inserted at rank `index` of a key's ranking, unless the slot is already recorded. Keep the
+ * records sorted by slot, and return their new number. */
 static size_t
 insert_slot(Inserted *inserted, size_t count, uint32_t slot, uint32_t index)
 {
@@ -62,6 +66,7 @@ insert_slot(Inserted *inserted, size_t count, uint32_t slot, uint32_t index)
     return count + 1;
 }
 
+/* Return the first slot in the key's ranking that has a node. `jump.walk` in Python explains the ranking. */
 static uint32_t
 occupied_find(const Finder *self, uint64_t place)
 {
@@ -73,7 +78,7 @@ occupied_find(const Finder *self, uint64_t place)
     Inserted *inserted = NULL;
     uint32_t *order = NULL;
     size_t count = 0, room = 0;
-    found = UINT32_MAX; /* returned if no slot has a node, or there is not enough memory; no table has this slot */
+    found = UINT32_MAX; /* an invalid slot, returned if no slot has a node or memory runs out */
     while (found == UINT32_MAX && begin < slots) {
         for (uint32_t index = begin; index < end; index++) {
             uint64_t value = index ? mixed(place + index * GOLDEN) : place;
@@ -112,7 +117,7 @@ done:
     return found;
 }
 
-/* Maglev: `narrow` is the table, with the slot of the node for each entry. */
+/* Look up a key by Maglev hashing. `narrow` is the lookup table, in which each entry is the slot of a node. */
 static uint32_t
 entries_find(const Finder *self, uint64_t place)
 {
@@ -120,7 +125,8 @@ entries_find(const Finder *self, uint64_t place)
     return native->narrow[place % native->count];
 }
 
-/* Multi-probe: search the ring for `count` probes. The point nearest after a probe wins; of equal ones the first. */
+/* Look up a key by multi-probe hashing. The key is hashed to `count` positions on the ring, called probes. The point
+ * that follows a probe most closely wins. In a tie, the earlier probe wins. */
 static uint32_t
 nearest_find(const Finder *self, uint64_t place)
 {
@@ -130,7 +136,7 @@ nearest_find(const Finder *self, uint64_t place)
     for (uint32_t i = 0; i < ((const Native *)self)->count; i++) {
         uint64_t probe = mixed(place + i * GOLDEN);
         size_t index = ring_position(ring, probe), at = index < (size_t)ring->count ? index : 0;
-        uint64_t distance = ring->points[at] - probe; /* modulo 2**64, as the ring is closed */
+        uint64_t distance = ring->points[at] - probe; /* wraps around at 2**64, as the ring does */
         if (distance < nearest || found == SIZE_MAX) {
             nearest = distance;
             found = at;
@@ -139,9 +145,9 @@ nearest_find(const Finder *self, uint64_t place)
     return ring->owners[found];
 }
 
-/* Rendezvous: `wide` has the seeds of the nodes, sorted by name. With equal weights the highest number wins, and
- * otherwise the lowest score. */
+/* -- rendezvous hashing. `wide` has the nodes' seeds and `narrow` their slots, both sorted by node name. */
 
+/* Look up a key when all weights are equal: the node with the highest hash of key and seed wins. */
 static uint32_t
 highest_find(const Finder *self, uint64_t place)
 {
@@ -156,7 +162,8 @@ highest_find(const Finder *self, uint64_t place)
     return native->narrow[found];
 }
 
-/* The same as `scores.minus_log2` in Python. The table of logarithms follows the seeds in `wide`. */
+/* Return -log2(value / 2**64) in units of 2**-47, exactly like `scores.minus_log2` in Python. `table` is the table of
+ * logarithms, which is stored in `wide` after the seeds. */
 static inline double
 minus_log2(const uint64_t *table, uint64_t value)
 {
@@ -176,6 +183,7 @@ minus_log2(const uint64_t *table, uint64_t value)
     return (double)(((zeros + 1) << BITS) - table[line] - ((table[line + 1] - table[line]) * rest >> REST));
 }
 
+/* Look up a key when the weights in `real` differ: the node with the lowest weighted score wins. */
 static uint32_t
 lightest_find(const Finder *self, uint64_t place)
 {
@@ -195,7 +203,7 @@ lightest_find(const Finder *self, uint64_t place)
     return native->narrow[found];
 }
 
-/* Anchor: `narrow` is the array A of the paper, and `more` the array K. */
+/* Look up a key by AnchorHash. `narrow` and `more` are the arrays A and K of the paper cited in anchor.py. */
 static uint32_t
 anchor_find(const Finder *self, uint64_t place)
 {
@@ -207,7 +215,7 @@ anchor_find(const Finder *self, uint64_t place)
             after = native->more[after];
         }
         if (steps > native->count) {
-            return UINT32_MAX; /* the arrays are invalid: they lead in a circle */
+            return UINT32_MAX; /* the arrays are invalid, because they contain a cycle */
         }
         bucket = after;
     }
@@ -236,8 +244,8 @@ native_dealloc(PyObject *op)
     free_object(op);
 }
 
-/* Return a copy of a buffer or sequence of numbers, which must all be below `above`. If *count is not 0, there must be
- * so many numbers; otherwise *count is set to how many there are. */
+/* Copy a buffer or sequence of integers to a new array of 32-bit numbers, which the caller must free. All must be less
+ * than `above`. If *count is 0, set it to the array's length. Otherwise the length must equal *count. */
 static uint32_t *
 narrow_copy(PyObject *given, uint32_t *count, uint64_t above)
 {
@@ -323,7 +331,8 @@ native_nearest(Native *native, PyObject *args, PyTypeObject *ring_type)
     return 0;
 }
 
-/* native("best", seeds, slots, weights, logarithms): for Rendezvous. `weights` is None if all are equal. */
+/* native("best", seeds, slots, weights, logarithms): set up rendezvous hashing. `weights` is None if all nodes have the
+ * same weight. */
 static int
 native_best(Native *native, PyObject *args)
 {
@@ -389,8 +398,9 @@ native_anchor(Native *native, PyObject *args)
     return native->more ? 0 : -1;
 }
 
-/* native(kind, *state): return a finder in C. Return None if this machine computes doubles with another precision than
- * IEEE's, since the results could then differ from those of other machines. */
+/* native(kind, *state): return a C finder for the algorithm `kind`, with `state` as its data. Return None if this
+ * machine does not compute doubles in exactly IEEE double precision. Its results could then differ from those of other
+ * machines. */
 static PyObject *
 kernel_native(PyObject *self, PyObject *args)
 {

@@ -1,4 +1,4 @@
-/* The hash of a key: XXH64 of its bytes, or of the decimal digits of an integer. */
+/* The default hash function for keys: XXH64. An integer key is hashed as its decimal digits. */
 
 #ifndef HOLDFAST_KERNEL_HASH_H
 #define HOLDFAST_KERNEL_HASH_H
@@ -13,8 +13,8 @@
 #define P4 UINT64_C(0x85EBCA77C2B2AE63)
 #define P5 UINT64_C(0x27D4EB2F165667C5)
 
-/* Read a little-endian number from any address. Compilers turn the memcpy into one load, and the shifts into one swap.
- * */
+/* Read a little-endian number from an address that may be unaligned. Compilers turn the memcpy into one load, and the
+ * shifts into one byte swap. */
 static inline uint64_t
 read64(const unsigned char *at)
 {
@@ -81,7 +81,7 @@ xxh64(const void *data, size_t size, uint64_t seed)
     return h ^ h >> 32;
 }
 
-/* The finalizer of SplitMix64. */
+/* Scramble `v` so that every bit of the result depends on all of its bits. This is the finalizer of SplitMix64. */
 static inline uint64_t
 mixed(uint64_t v)
 {
@@ -90,7 +90,7 @@ mixed(uint64_t v)
     return v ^ v >> 31;
 }
 
-/* An integer key. `bits` is its two's complement if it is negative. */
+/* An integer key, signed or unsigned. For a negative key, `bits` is in two's complement. */
 typedef struct {
     uint64_t bits;
     int negative;

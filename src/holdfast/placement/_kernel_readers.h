@@ -1,8 +1,10 @@
-/* Reading a table while other threads read and replace it, in free-threaded builds of Python.
+/* Lets threads read a placement's Table without a lock while another thread replaces it, much like read-copy-update
+ * (RCU). Only free-threaded builds of Python need this.
  *
- * A lock or a reference count would be written by all threads at each lookup, so that the threads would wait for each
- * other. Instead, each thread marks in a slot of its own that it is reading. A thread that has replaced a table waits until
- * all readers that may still use the old one have finished. Reading takes nanoseconds and runs no Python code. */
+ * With a lock or a reference count, every lookup would write to shared memory, and threads would slow each other down.
+ * Instead, each thread marks itself as reading in a counter of its own, a ReaderSlot. A thread that has replaced the
+ * Table waits until all readers that may still use the old one have finished. A read takes nanoseconds and runs no
+ * Python code. */
 
 #ifndef HOLDFAST_KERNEL_READERS_H
 #define HOLDFAST_KERNEL_READERS_H
@@ -18,7 +20,7 @@
 
 enum { READER_SLOTS = 64 };
 
-/* `entries` is odd while a thread reads. The padding keeps two slots out of the same cache line. */
+/* The counter `entries` is odd while a thread is reading. The padding keeps each counter in its own cache line. */
 typedef struct {
     uint64_t entries;
     char padding[128 - sizeof(uint64_t)];
@@ -28,8 +30,9 @@ static ReaderSlot reader_slots[READER_SLOTS];
 static uint64_t threads_seen;
 static THREAD_LOCAL ReaderSlot *own_slot;
 
-/* Begin to read. Return the slot for `end_reading`, or NULL if another thread with the same slot is reading: then the
- * caller has to use a reference count. */
+/* Mark this thread as reading, and return the slot to pass to `end_reading`. The number of slots is fixed, so threads
+ * may share one. Return NULL if another thread is using the slot. The caller must then take a reference to the Table
+ * instead. */
 static inline ReaderSlot *
 begin_reading(void)
 {
@@ -54,14 +57,15 @@ wait_for_readers(void)
     for (int i = 0; i < READER_SLOTS; i++) {
         uint64_t entries = _Py_atomic_load_uint64(&reader_slots[i].entries);
         while (entries & 1 && _Py_atomic_load_uint64(&reader_slots[i].entries) == entries) {
-            Py_BEGIN_ALLOW_THREADS /* lets a garbage collection begin, which stops all threads */
+            Py_BEGIN_ALLOW_THREADS /* let the garbage collector run, which has to pause every thread */
             Py_END_ALLOW_THREADS
         }
     }
 }
 
 #ifndef _MSC_VER
-/* Free the slots of all threads in a forked child, which has only the thread that forked. */
+/* Mark all reader slots as idle after a fork. The child has only the thread that forked, so reads by other threads
+ * would never finish. */
 static void
 free_reader_slots(void)
 {

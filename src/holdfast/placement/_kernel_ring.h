@@ -1,4 +1,5 @@
-/* The ring: sorted points of 64 bits, the slots that own them, and a guide table on their top bits. */
+/* The consistent hash ring. It is a sorted array of 64-bit positions, called points. Each point has an owner, which is
+ * the slot of a node. A key belongs to the owner of the first point at or after the key's hash. */
 
 #ifndef HOLDFAST_KERNEL_RING_H
 #define HOLDFAST_KERNEL_RING_H
@@ -7,17 +8,18 @@
 
 enum { AHEAD = 3 }; /* how many points a search compares at once */
 
-/* guide[top] is the number of points below the first one whose top bits are `top`. The guide has one or two entries for
- * each point, so that a search mostly has to compare only one point. A ring needs 16 to 20 bytes for each point. */
+/* `guide` is an index on the top bits of a hash, and tells a search where to start. guide[top] is the number of points
+ * whose top bits are less than `top`. It has one or two entries per point, so most searches need to compare only one
+ * point. In total, a ring needs 16 to 20 bytes per point. */
 typedef struct {
     Finder base;
-    const uint64_t *points; /* sorted, equal ones by the names of their owners; followed by 2**64 - 1, AHEAD times */
-    const uint32_t *owners; /* count + 1 slots: at the end the first one again, for keys after the last point */
+    const uint64_t *points; /* sorted, ties by node name; followed by AHEAD sentinels of 2**64 - 1 */
+    const uint32_t *owners; /* one per point, then the first one again, for hashes after the last point */
     uint32_t *guide;        /* 2**(64 - shift) + 1 entries */
     Py_ssize_t count;
-    uint32_t slots; /* the highest owner + 1 */
-    int shift;
-    PyObject *points_kept; /* the bytes object with the points, so that views of them can outlive the ring */
+    uint32_t slots; /* every owner is less than this number */
+    int shift;      /* a hash shifted right by this many bits is an index into `guide` */
+    PyObject *points_kept; /* the bytes object that stores `points`, so that a memoryview can outlive the ring */
     PyObject *owners_kept;
 } Ring;
 
@@ -29,7 +31,7 @@ ring_position(const Ring *ring, uint64_t place)
     size_t low = ring->guide[top];
     PREFETCH(&ring->owners[low]);
     const uint64_t *next = ring->points + low;
-    /* This finds nine in ten keys. Three comparisons without a branch take less time than a mispredicted branch. */
+    /* The next three points settle nine in ten searches. Comparing all three is faster than a mispredicted branch. */
     size_t passed = (size_t)(next[0] < place) + (next[1] < place) + (next[2] < place);
     low += passed;
     if (passed < AHEAD) {
@@ -55,7 +57,8 @@ ring_find(const Finder *self, uint64_t place)
     return ring->owners[ring_position(ring, place)];
 }
 
-/* A large ring does not fit in the cache. So the data for many keys is prefetched first, and then used. */
+/* Look up many hashes. A large ring does not fit in the CPU cache, so prefetch the data for a group of hashes before
+ * searching for any of them. */
 static void
 ring_find_many(const Finder *self, const uint64_t *places, uint32_t *slots, size_t count)
 {
@@ -95,7 +98,7 @@ ring_dealloc(PyObject *op)
     free_object(op);
 }
 
-/* Return a ring with `count` points. The caller must fill the arrays *points, *owners and the guide. */
+/* Allocate a ring for `count` points. The caller must fill in *points, *owners and the ring's `guide`. */
 static Ring *
 ring_alloc(PyTypeObject *type, Py_ssize_t count, uint64_t **points, uint32_t **owners)
 {
@@ -128,6 +131,7 @@ ring_alloc(PyTypeObject *type, Py_ssize_t count, uint64_t **points, uint32_t **o
     return ring;
 }
 
+/* Compute the ring's `guide` index from its points, which must already be sorted. */
 static void
 ring_fill_guide(Ring *ring)
 {
@@ -156,7 +160,8 @@ ring_owners(PyObject *self, void *closure)
     return view_of(((Ring *)self)->owners_kept, "I", ((Ring *)self)->count + 1);
 }
 
-/* An iterator over all slots, in the order in which their points follow after a hash. */
+/* An iterator that walks once around the ring, starting at a hash. It yields each node's slot the first time that it
+ * meets one of the node's points. */
 typedef struct {
     PyObject_VAR_HEAD
     Ring *ring;

@@ -1,5 +1,5 @@
-/* A table is one state of a placement: the hash function for keys, the finder, and the names of the nodes in the slots.
- * */
+/* The type Table, an immutable snapshot of a placement such as a hash ring. It has all that a lookup needs: a hash
+ * function for keys, a finder that maps the hash to a slot, and the name of the node in each slot. */
 
 #ifndef HOLDFAST_KERNEL_TABLE_H
 #define HOLDFAST_KERNEL_TABLE_H
@@ -7,9 +7,10 @@
 #include "_kernel_base.h"
 #include "_kernel_hash.h"
 
-/* -- hashing keys. A variable named `place` has the hash of a key. */
+/* -- hashing keys. A variable named `place` always holds the hash of a key. */
 
-/* Hash a key of a frequent type. Return 1 if that was done, 0 for a key of another type, and -1 with an error. */
+/* Hash a key that is a str, a bytes object, or an int that fits in a long long. Return 1 on success, 0 if the key needs
+ * `hash_unusual` instead, or -1 with an exception set. */
 static inline int
 hash_usual(PyObject *key, uint64_t *place)
 {
@@ -52,6 +53,7 @@ bytes_of(const Module *module, PyObject *key)
     return bytes;
 }
 
+/* Hash a key of any type, by letting the Python function `key_bytes` convert it to bytes. */
 static int
 hash_unusual(const Module *module, PyObject *key, uint64_t *place)
 {
@@ -64,14 +66,14 @@ hash_unusual(const Module *module, PyObject *key, uint64_t *place)
     return 0;
 }
 
-/* -- Table: one state of a placement, never changed */
+/* -- the type Table */
 
 typedef struct {
     PyObject_HEAD
-    PyObject *finder, *names, *hasher, *state; /* the arguments of Table(); each may be None */
+    PyObject *finder, *names, *hasher, *state; /* the arguments of Table(); all but `names` may be None */
     const Finder *native;                      /* the finder in C, or NULL */
     PyObject *find;                            /* the method `find` of a finder in Python */
-    PyObject *kept;                            /* a reference to the finder in C that a finder in Python made */
+    PyObject *kept;                            /* the result of a Python finder's native(); keeps it alive */
     PyObject **name;                           /* the items of names, or NULL for an empty slot */
     uint32_t size;
     const Module *module; /* valid as long as the type of this object exists */
@@ -141,7 +143,8 @@ table_new(PyTypeObject *type, PyObject *args, PyObject *kwargs)
     for (Py_ssize_t slot = 0; slot < size; slot++) {
         PyObject *name = PyTuple_GetItem(names, slot);
 #if !HAS_GIL
-        if (PyUnicode_CheckExact(name)) { /* interned text has no reference count, which all threads would write to */
+        /* Interned strings are immortal here, so threads do not contend for the name's reference count. */
+        if (PyUnicode_CheckExact(name)) {
             Py_INCREF(name);
             PyUnicode_InternInPlace(&name);
         }
@@ -167,7 +170,7 @@ table_new(PyTypeObject *type, PyObject *args, PyObject *kwargs)
     return (PyObject *)table;
 }
 
-/* Hash a key with a hash function in Python. */
+/* Hash a key with the table's custom hash function, which is a Python callable. */
 static int
 hash_by(const Table *table, PyObject *key, uint64_t *place)
 {
@@ -182,6 +185,7 @@ hash_by(const Table *table, PyObject *key, uint64_t *place)
     return *place == UINT64_MAX && PyErr_Occurred() ? -1 : 0;
 }
 
+/* Hash a key with the table's hash function, and store the result in *place. Return 0, or -1 with an exception set. */
 static inline int
 place_of(const Table *table, PyObject *key, uint64_t *place)
 {
@@ -192,6 +196,7 @@ place_of(const Table *table, PyObject *key, uint64_t *place)
     return usual > 0 ? 0 : usual < 0 ? -1 : hash_unusual(table->module, key, place);
 }
 
+/* Find the slot for the hash `place`, and store it in *slot. Return 0, or -1 with an exception set. */
 static int
 slot_of(const Table *table, uint64_t place, uint32_t *slot)
 {
@@ -210,7 +215,7 @@ slot_of(const Table *table, uint64_t place, uint32_t *slot)
     if (value == (unsigned long)-1 && PyErr_Occurred()) {
         return -1;
     }
-    *slot = value < UINT32_MAX ? (uint32_t)value : UINT32_MAX; /* no table has this slot, so name_at raises an error */
+    *slot = value < UINT32_MAX ? (uint32_t)value : UINT32_MAX; /* an invalid slot, which makes name_at raise */
     return 0;
 }
 

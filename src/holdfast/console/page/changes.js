@@ -1,11 +1,12 @@
-// Evicting claims and draining nodes. Each change needs a confirmation and the token.
+// The actions that change something: evicting a lock's holder or waiter, handing over leadership, and draining a
+// store's node. Each needs the user's confirmation and the console's access token.
 
 import { element, set_text } from "./dom.js";
 import { post, token } from "./updates.js";
 
 export const changes = { allowed: false };
 
-// Show for some seconds what was done.
+// Show a message at the bottom of the page for eight seconds.
 function notify(text) {
   set_text(element("notice"), text);
   clearTimeout(notify.timer);
@@ -14,8 +15,9 @@ function notify(text) {
 
 const dialog = element("confirm"), form = dialog.querySelector("form");
 
-// Show a dialog, and call `act` when the user confirms. If `act` throws an error, the dialog shows its message and stays
-// open. Returns a promise of true after `act` has succeeded, and of false if the user closed the dialog.
+// Show a dialog, and call `act` when the user confirms. `verb` is the label of the confirm button. If `act` throws, the
+// dialog shows the error and stays open. The returned promise resolves to true once `act` succeeds, or to false if the
+// user closes the dialog.
 export function confirm(title, text, verb, act) {
   set_text(element("confirm-title"), title);
   set_text(element("confirm-text"), text);
@@ -44,7 +46,7 @@ export function confirm(title, text, verb, act) {
 }
 element("cancel").addEventListener("click", () => dialog.close());
 
-// Send a request for a change, and return the reply. Throws an error with the console's reason if it refuses.
+// Send an action to the console's server, and return the reply. If the server refuses, throw an error with its reason.
 async function request(path, body) {
   const response = await post(path, body);
   const reply = await response.json();
@@ -85,7 +87,7 @@ export async function drain(store, node) {
   const act = async () => {
     const reply = await request("drain", { store, node, epoch });
     if (epoch) return;
-    epoch = reply.epoch; // the first reply is a plan, which a second click carries out
+    epoch = reply.epoch; // the first request only returns a plan; a second click carries it out
     set_text(element("confirm-text"), `${reply.plan}. The store can be used meanwhile. The node stays in the list, without data.`);
     set_text(element("proceed"), "Drain");
     throw new Error(""); // keeps the dialog open
@@ -94,7 +96,7 @@ export async function drain(store, node) {
   if (done) notify(`draining ${node}`);
 }
 
-// Ask for the token until it is right, if the console shows nothing without it.
+// Ask for the access token until the server accepts it. This is for consoles that need the token even for viewing.
 export async function ask_for_token() {
   const check = async () => {
     const response = await post("view", { page: "", addresses: [] });

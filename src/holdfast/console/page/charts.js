@@ -1,13 +1,15 @@
-// The charts of the last 15 minutes: how long a call and a lock took, and how many claims wait.
+// Two charts of the last 15 minutes. One shows how long it took to call the lock server and to take a lock. The other
+// shows how many clients were waiting.
 
 import { element, create, set_text } from "./dom.js";
 import { ms, number } from "./format.js";
 
 const KEPT = 900;
-// For each second: the time, how long a call and a lock took, and how many claims hold and wait.
+// Five series with one sample per second: timestamp, call latency, lock latency, number of holders, number of waiters.
 const times = [[], [], [], [], []];
 let charts = [];
 
+// Append new samples. If `whole` is true, they replace all earlier ones.
 export function update(samples, whole) {
   times.forEach((line, place) => {
     if (whole) line.length = 0;
@@ -34,6 +36,7 @@ export function draw() {
   for (const { plot, lines } of charts) plot.setData([times[0], ...lines.map((line) => times[line])]);
 }
 
+// Create a chart in the element `id`. Each item of `lines` is [label, CSS colour variable, index into `times`].
 function chart(id, lines, format) {
   const into = element(id), style = getComputedStyle(document.body), ink = (name) => style.getPropertyValue(name).trim();
   const axis = { stroke: ink("--soft"), grid: { stroke: ink("--line"), width: 1 }, ticks: { show: false }, font: "11px system-ui" };
@@ -47,7 +50,8 @@ function chart(id, lines, format) {
   return { plot, lines: lines.map(([, , line]) => line) };
 }
 
-document.head.append(create("link", { rel: "stylesheet", href: "vendor/uplot.css" })); // added here, so that the first paint does not wait for it
+// Load this stylesheet from the script, so that it does not delay the first paint.
+document.head.append(create("link", { rel: "stylesheet", href: "vendor/uplot.css" }));
 addEventListener("load", draw);
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => {
   for (const { plot } of charts) plot.destroy();

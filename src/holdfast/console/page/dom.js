@@ -1,4 +1,4 @@
-// Functions that change the page. They insert data as text only, never as HTML.
+// Helpers for building and updating the DOM. They insert data as text only, never as HTML.
 
 export const element = (id) => document.getElementById(id);
 
@@ -10,20 +10,24 @@ export function create(tag, properties = {}, ...children) {
   return made;
 }
 
-// Return a table without rows. The caption is for screen readers. Each of `heads` is [text, class].
+// Return a table with a header and an empty body. The caption is for screen readers. Each item of `heads` describes a
+// column as [title, CSS class].
 export function create_table(caption, ...heads) {
   const head = create("tr", {}, ...heads.map(([text, className = ""]) => create("th", { scope: "col", textContent: text, className })));
   return create("table", {}, create("caption", { className: "unseen", textContent: caption }), create("thead", {}, head), create("tbody"));
 }
 
-// Set the text of an element. Invisible characters are replaced, since one of them (U+202E) reverses the text after it.
+// Set the text of an element. Invisible characters are replaced, because some alter the display. For example, U+202E
+// reverses the text after it.
 export function set_text(node, text) {
   const seen = String(text ?? "").replace(/\p{C}/gu, "\ufffd");
   if (node.textContent !== seen) node.textContent = seen;
 }
 
-// Show a row for each item. `cells` returns the cells of an item: each is a text, or {text, kind, colour, button}.
-// Existing rows are changed and not replaced, so that the focus and the selection stay.
+// Fill the table body with one row per item. `cells(item)` returns the row's cells. Each is a string or an object
+// {text, kind, colour, button}. `kind` is a CSS class, and `colour` adds a colour swatch. `button` makes the cell a
+// button, and is its label for screen readers.
+// Existing rows are updated in place, so that they keep the focus and the text selection.
 export function set_rows(body, items, cells) {
   while (body.rows.length > items.length) body.deleteRow(-1);
   items.forEach((item, number) => {

@@ -1,4 +1,4 @@
-// Elections, groups, partitions, failovers and events.
+// The sections of the page that show elections, groups, partitions, failovers and recent events.
 
 import { changes, hand_over } from "./changes.js";
 import { element, create, set_rows, set_text, create_table } from "./dom.js";
@@ -7,7 +7,7 @@ import { clock, exact, number, now, span } from "./format.js";
 
 let fleet = null, places = {};
 const sets = new Map(); // the elements of each set of partitions, by its name
-const stories = new Map(); // the element of each failover
+const stories = new Map(); // the <details> element that shows each failover's timeline
 
 export const members = () => {
   const all = fleet ? fleet.groups.flatMap((group) => group.members) : [];
@@ -19,6 +19,7 @@ export const partitions = () => {
   return { all: sum((one) => one.count), unowned: sum((one) => one.unowned.length), moving: sum((one) => one.handing_over.length) };
 };
 
+// Return when the displayed data was read from the lock server.
 export const seen = () => fleet?.at;
 
 export const update_places = (data) => { places = data; };
@@ -63,6 +64,7 @@ export function draw() {
   element("nothing").hidden = Boolean(elections.length || groups.length || fleet.partitions.length);
 }
 
+// Show one set of partitions: a ring chart of their owners, and a table of the members that share them.
 function show_set(one) {
   if (!sets.has(one.name)) sets.set(one.name, new_set(one.name));
   const { ring, state, body, middle } = sets.get(one.name);
@@ -95,6 +97,7 @@ function new_set(name) {
   return { part, ring, state, body: owners.tBodies[0], middle };
 }
 
+// Show up to 20 failovers. Existing elements are reused, so that an expanded one stays open.
 function show_stories(failovers) {
   element("failovers").hidden = !failovers.length;
   const into = element("failovers").lastElementChild, here = new Set();
@@ -123,6 +126,7 @@ function fill_story(story, one) {
   )));
 }
 
+// Add events to the list, which shows the latest eight. If `whole` is true, they replace all earlier ones.
 export function update_events(events, whole) {
   const list = element("events").querySelector("ol");
   if (whole) list.replaceChildren();

@@ -1,4 +1,4 @@
-// Times and numbers as texts, in the form that the command uses.
+// Formatting of times and numbers, in the same style as the `holdfast` command.
 
 export const number = (value) => value.toLocaleString("en");
 
@@ -6,6 +6,7 @@ export const count = (value, what, plural = `${what}s`) => `${number(value)} ${v
 
 const UNITS = [["d", 86400, "h", 3600], ["h", 3600, "min", 60], ["min", 60, "s", 1]];
 
+// Format a duration in at most two units, such as "3 h 20 min".
 export function span(seconds) {
   const whole = Math.max(0, Math.floor(seconds));
   for (const [unit, size, smaller, fraction] of UNITS) {
@@ -20,7 +21,8 @@ export const ms = (seconds) => (seconds < 0.01 ? `${(seconds * 1000).toFixed(1)}
 
 export const clock = (at) => new Date(at * 1000).toLocaleTimeString("en-GB");
 
-// All times from the console are by its own clock, which may differ from the clock of this browser.
+// Timestamps come from the clock of the console's server, which may differ from the browser's. `ahead` is how many
+// seconds the browser is ahead, and `now` returns the current time on the server's clock.
 let ahead = 0;
 export const now = () => Date.now() / 1000 - ahead;
 export const set_clock = (at) => { ahead = Date.now() / 1000 - at; };

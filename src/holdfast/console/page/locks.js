@@ -1,26 +1,29 @@
-// The list of locks. It may be very long, so only the rows that can be seen are in the page.
+// The list of locks. It may be very long, so only the rows in or near the visible area exist in the DOM.
 
 import { element, create, set_rows, set_text } from "./dom.js";
 import { post, page } from "./updates.js";
 import { changes, evict } from "./changes.js";
 import { count, now, number, span } from "./format.js";
 
+// ROW is the height of a row in pixels. SPARE is how many extra rows are rendered above and below the visible area.
 const ROW = 28, SPARE = 6;
 const list = element("list"), body = list.querySelector("tbody"), empty = list.querySelector(".empty");
+// These two empty rows take up the height of all rows that are not rendered.
 const above = create("tr"), below = create("tr");
 above.ariaHidden = below.ariaHidden = "true";
 above.append(create("td", { colSpan: 5 }));
 below.append(create("td", { colSpan: 5 }));
-const drawn = new Map(); // the rows that are in the page, by their place in the list
+const drawn = new Map(); // the rendered rows, by their index in `shown`
 
 const known = new Map(); // all locks by address
 let order = []; // all locks, sorted
 let shown = []; // the locks that match the filter, sorted
 let sort = { by: "waiting", down: true };
 let stale = false, drawing = false, complete = false;
-let open = null;
+let open = null; // the lock whose details dialog is open
 
 export const address = (one) => `${one.kind}:${one.name}`;
+// Return the totals for the top of the page. `unseen` counts the locks whose state the server has not read yet.
 export const total = () => {
   let held = 0, waiting = 0, longest = 0, unseen = 0;
   for (const one of known.values()) {
@@ -32,6 +35,8 @@ export const total = () => {
   return { held, waiting, longest, unseen };
 };
 
+// Apply an update from the server: `locks` are new or changed, and `gone` has the addresses of those to remove. If
+// `whole` is true, `locks` is the complete list.
 export function update({ locks, gone }, whole) {
   complete = true;
   if (whole) {
@@ -86,10 +91,11 @@ function apply_filter() {
     : order;
   const text = shown.length === order.length ? number(order.length) : `${number(shown.length)} of ${number(order.length)}`;
   clearTimeout(apply_filter.timer);
-  apply_filter.timer = setTimeout(() => set_text(element("count"), text), apply_filter.timer ? 300 : 0); // after a pause in typing
+  // Update the count only after a pause in typing.
+  apply_filter.timer = setTimeout(() => set_text(element("count"), text), apply_filter.timer ? 300 : 0);
 }
 
-// While the user may be about to click a row, the order does not change.
+// The list is not re-sorted while the user may be about to click a row.
 let pointed = -Infinity;
 body.addEventListener("pointermove", () => { pointed = performance.now(); }, { passive: true });
 const is_in_use = () => body.contains(document.activeElement) || (body.matches(":hover") && performance.now() - pointed < 3000);
@@ -117,7 +123,8 @@ function paint() {
   for (const [place, row] of drawn) {
     if (place < first || place >= last) { row.remove(); drawn.delete(place); free.push(row); }
   }
-  for (let place = last - 1, next = below; place >= first; place--) { // rows that stay are not moved, so that they keep the focus
+  // Insert only the missing rows. Moving an existing row would make it lose the focus.
+  for (let place = last - 1, next = below; place >= first; place--) {
     const row = drawn.get(place) ?? free.pop() ?? new_row();
     if (!drawn.has(place)) { drawn.set(place, row); next.before(row); }
     fill(row, shown[place], place);
@@ -133,7 +140,8 @@ function paint() {
   const nothing = order.length ? "No lock matches." : "Nobody holds or waits for a lock.";
   set_text(empty, unseen ? "No lock matches so far. Not all holders are known yet." : nothing);
   empty.nextElementSibling.hidden = order.length > 0 || !complete;
-  const typed = element("filter").value; // perhaps the whole name of a lock that is not in the list yet
+  // The filter may be the full name of a lock that is not listed yet, so ask the server for that lock too.
+  const typed = element("filter").value;
   set_view(typed && some.length < 50 ? [...new Set([...some.map(address), `lock:${typed}`])] : some.map(address));
 }
 
@@ -156,7 +164,7 @@ function fill(row, one, place) {
   row.className = one.waiting ? "wanted" : one.gone || !one.at ? "soft" : "";
 }
 
-// Tell the console which locks are in view. It reads these every second.
+// Tell the server which locks are visible. It polls those every second.
 function set_view(addresses) {
   const view = JSON.stringify(addresses);
   if (view === set_view.last) return;
@@ -169,7 +177,7 @@ function set_view(addresses) {
 set_view.last = "[]";
 export const send_view_again = () => { set_view.last = null; draw(); };
 
-// -- one lock and its queue
+// -- the dialog that shows one lock's holders and waiters
 
 function detail() {
   const one = open;
@@ -213,6 +221,7 @@ list.querySelector("thead").addEventListener("click", ({ target }) => {
   marks();
   draw();
 });
+// Mark the header of the column that the list is sorted by.
 function marks() {
   for (const button of list.querySelectorAll("[data-sort]")) {
     button.parentElement.ariaSort = button.dataset.sort === sort.by ? (sort.down ? "descending" : "ascending") : "none";

@@ -1,3 +1,6 @@
+// The entry point of the web console's page. It passes updates from the server to the modules that display them, and
+// shows the connection status and the totals at the top.
+
 import * as charts from "./charts.js";
 import { ask_for_token, changes } from "./changes.js";
 import { element, create, set_text } from "./dom.js";
@@ -8,9 +11,9 @@ import * as stores from "./stores.js";
 import { clock, set_clock, now, number, span } from "./format.js";
 
 let engine = null;
-let silent = "connecting"; // why there are no updates; empty while there are
+let silent = "connecting"; // why no updates are arriving, or "" if they are
 
-// What to do with each kind of update.
+// The handler for each type of server-sent event.
 const handlers = {
   hello(data) {
     set_text(element("engine"), data.engine);
@@ -38,6 +41,7 @@ const handlers = {
   stores: stores.update,
   times: charts.update,
   events: fleet.update_events,
+  // This event has all locks, chart samples and recent events. They replace those that the page has collected.
   whole(data) {
     locks.update(data.locks, true);
     charts.update(data.times, true);
@@ -46,7 +50,8 @@ const handlers = {
   },
 };
 
-// Show whether the status is live. Screen readers announce this text, but not the time beside it, which changes each second.
+// Show whether the page is up to date, or why it is not. Screen readers announce this text. They do not announce the
+// time beside it, which changes every second.
 function state() {
   const out = silent || (engine?.out_since ? "the engine does not answer" : "");
   set_text(element("status"), out || "live");
@@ -54,6 +59,7 @@ function state() {
   tick();
 }
 
+// Update the text beside the status: when the data was read and, during an outage, its duration and cause.
 function tick() {
   const since = engine?.out_since;
   const seen = fleet.seen();
@@ -62,6 +68,7 @@ function tick() {
   set_text(element("status-time"), engine ? outage || as_of : "");
 }
 
+// Update the totals at the top of the page.
 function figures() {
   const { held, waiting, longest, unseen } = locks.total(), members = fleet.members(), partitions = fleet.partitions();
   const { unowned, moving } = partitions;

@@ -1,9 +1,10 @@
-// A ring of partitions. The inner colours show the owners, the outer ones the members that should own them. A partition
-// that has just moved is highlighted for a moment.
+// A ring chart with one segment per partition. The inner band's colour shows the current owner, and the outer band's
+// shows the assigned owner. A partition that has just changed owner is highlighted briefly.
 
 import { create } from "./dom.js";
 
-// The colours of Okabe and Ito, which colour-blind people can tell apart. Further owners get lighter ones.
+// The Okabe-Ito palette, which colour-blind people can tell apart. If there are more owners than colours, the colours
+// are reused in other shades.
 const BASE = ["#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9", "#d55e00", "#c9b72c"];
 const colours = new Map();
 export function colour(owner) {
@@ -21,10 +22,11 @@ export class Ring {
   constructor() {
     this.canvas = create("canvas", { className: "ring", ariaHidden: "true" });
     this.places = [];
-    this.moved = new Map(); // when each partition moved
+    this.moved = new Map(); // when each highlighted partition changed owner
     this.scheduled = false;
   }
 
+  // Display new data. `places` has one item per partition, with its `owner` and its assigned owner, `wanted`.
   show(places) {
     const now = performance.now();
     if (this.places.length === places.length) {

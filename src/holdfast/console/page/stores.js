@@ -1,4 +1,5 @@
-// The stores with the states of their nodes, and the progress of a change.
+// The section of the page that shows replicated stores: the state of each node, and the progress of moving data between
+// nodes.
 
 import { element, create, set_rows, set_text, create_table } from "./dom.js";
 import { changes, drain } from "./changes.js";

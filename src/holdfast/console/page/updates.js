@@ -1,22 +1,23 @@
-// Updates from the console as server-sent events. They are read by fetch, since an EventSource can send the token only in
-// the URL, which may be logged.
+// Receives updates from the console's server as server-sent events. This uses fetch instead of EventSource, which could
+// send the access token only in the URL, where it might be logged.
 
-const SILENT_MS = 15_000; // after so long without an event, connect again
-const HIDDEN_MS = 10_000; // after so long in the background, disconnect
+const SILENT_MS = 15_000; // reconnect after this long without an event
+const HIDDEN_MS = 10_000; // disconnect after the tab has been hidden for this long
 
-// A random name, by which the console knows this page.
+// A random ID by which the server tells this tab from others.
 export const page = crypto.getRandomValues(new Uint32Array(2)).join("-");
 export const token = {
   get: () => sessionStorage.getItem("token") ?? "",
   set: (value) => sessionStorage.setItem("token", value),
 };
 
-// Send a request with the token.
+// Send a POST request with a JSON body and the access token.
 export const post = (path, body) =>
   fetch(path, { method: "POST", body: JSON.stringify(body), headers: { Authorization: `Bearer ${token.get()}` } });
 
-// Call handlers[kind](data) for each event, and connect again whenever the connection ends. `on_status` is called with the
-// reason when there are no events, and with "" when there are. `ask_for_token` asks the user for the token.
+// Call handlers[kind](data) for each event, and reconnect whenever the connection ends. `on_status` is called with ""
+// for each event, and with an error text when the connection is lost. `ask_for_token` is called if the server demands
+// an access token.
 export async function follow(handlers, on_status, ask_for_token) {
   for (let tries = 0; ; tries++) {
     await visible();
@@ -66,9 +67,10 @@ async function* events(body) {
   }
 }
 
-// Call `then` when the page has been in the background for a while, or when the user leaves it. So such a page costs the
-// engine nothing, and uses none of the few connections that a browser opens to one server. Returns a function that stops
-// this.
+// Call `then` when the tab has been hidden for HIDDEN_MS, or when the user leaves the page. Return a function that
+// cancels this.
+// The caller disconnects at that point. A hidden tab then puts no load on the lock server, and uses none of the few
+// connections that a browser allows per host.
 function hidden(then) {
   let timer;
   addEventListener("pagehide", then);
@@ -78,7 +80,7 @@ function hidden(then) {
   return () => { clearTimeout(timer); removeEventListener("pagehide", then); document.removeEventListener("visibilitychange", changed); };
 }
 
-// Return a promise that resolves when the page can be seen.
+// Return a promise that resolves once the tab is visible.
 const visible = () => new Promise((go) => {
   if (!document.hidden) return go();
   const changed = () => { if (!document.hidden) { document.removeEventListener("visibilitychange", changed); go(); } };

@@ -1,14 +1,16 @@
--- The functions that decide which claims are admitted (see core/turnstile.py). Each claim is judged by the capacity that it
--- came with, so that the size of a semaphore can change while it is in use.
+-- The functions that decide which lock requests (claims) are granted. core/turnstile.py has the rule, and turnstile.sql
+-- explains the terms. Each claim is checked against the capacity that its own client stated. That lets a semaphore be
+-- resized while it is in use.
 --
--- The first release created the schema without the column claim.capacity and without the file turns.sql, and its functions
--- refuse another capacity. The first client of a later release that owns such a schema adds the column, and replaces the
--- functions by those in this file and in turns.sql (see `extension` in schema.py). Clients of the first release then call
--- these, too: their names and arguments must stay.
+-- Do not change the names or arguments of these functions, because clients of holdfast's first release call them too. A
+-- schema created by that release lacks the column claim.capacity and the file turns.sql, and its functions refuse a
+-- different capacity. The first newer client that owns such a schema upgrades it. It adds the column and installs this
+-- file and turns.sql (see `extension` in schema.py).
 
--- After a claim was removed: admit the waiting claims that now fit, in the order of their tokens, and signal that to
--- their clients. The same notification says whether others wait behind them ('b') or not ('a'). Each waiting claim is
--- fetched by a query of its own, because for one query over all of them the planner might sort the whole queue.
+-- Admit the waiting claims that now fit, in token order, and notify their clients. Call this after removing a claim.
+-- The notification starts with 'b' if others are still waiting, and otherwise with 'a'.
+--
+-- Each waiting claim is fetched by its own query. With one query for all, the planner might sort the whole queue.
 CREATE OR REPLACE FUNCTION @schema@.settle(s @schema@.turnstile) RETURNS @schema@.turnstile LANGUAGE plpgsql AS $$
 DECLARE
   c record;
@@ -42,7 +44,7 @@ BEGIN
   RETURN s;
 END $$;
 
--- Another client wants what the admitted claims hold: send the signal "wanted" to those that were not sent it yet.
+-- Notify the holders that another client wants the lock. Skip holders that have already been notified.
 CREATE OR REPLACE FUNCTION @schema@.want(s @schema@.turnstile) RETURNS @schema@.turnstile LANGUAGE plpgsql AS $$
 BEGIN
   IF s.told < s.frontier THEN
@@ -54,8 +56,11 @@ BEGIN
   RETURN s;
 END $$;
 
--- Join the queue. Return the claim's status, as `standing` does, or 'C' and the capacity if that is not `p_capacity` and
--- the turnstile is no semaphore. `p_address` is 'namespace:kind:name', in which the namespace has no colon.
+-- Acquire a lock or join its queue, and return the claim's status in the format of `standing`. With `p_nowait`, reply
+-- "busy" instead of joining the queue.
+--
+-- If the lock is in use with a capacity other than `p_capacity`, return 'C' and that capacity. Only semaphores accept
+-- differing capacities. `p_address` is 'namespace:kind:name', where the namespace contains no colon.
 CREATE OR REPLACE FUNCTION @schema@.enter(
   p_address bytea, p_id bytea, p_nowait boolean, p_weight bigint, p_ttl bigint, p_capacity bigint, p_channel text,
   p_inbox text, p_tied boolean, p_owner bytea, p_payload bytea
@@ -68,6 +73,7 @@ DECLARE
   fits boolean;
 BEGIN
   IF current_setting('transaction_isolation') <> 'read committed' THEN PERFORM @schema@.refuse_isolation(); END IF;
+  -- This is the fast path for a free lock, or for a queue that already has waiters.
   IF p_channel = '' AND p_weight <= p_capacity AND octet_length(p_payload) <= 1000 THEN
     UPDATE @schema@.turnstile t SET
       capacity = p_capacity, channel = '', last = greatest(last + 1, now), touched = greatest(touched, now),
@@ -93,7 +99,8 @@ BEGIN
           p_capacity)
         ON CONFLICT (turnstile, id) DO NOTHING;
       IF FOUND THEN RETURN '2 ' || token || ' 0 ' || greatest(0, look_at - now); END IF;
-      UPDATE @schema@.turnstile SET waiting = waiting - 1 WHERE address = p_address RETURNING * INTO s;  -- sent again
+      -- The claim already exists, so this call is a retry. Do not count the waiter twice.
+      UPDATE @schema@.turnstile SET waiting = waiting - 1 WHERE address = p_address RETURNING * INTO s;
       RETURN @schema@.standing(s, @schema@.sent_again(s.id, p_id), now);
     END IF;
   END IF;
@@ -131,7 +138,7 @@ BEGIN
     VALUES (s.id, token, p_id, p_weight, p_ttl, now, now + p_ttl, p_inbox, p_tied, p_owner, p_payload,
       p_capacity)
     ON CONFLICT (turnstile, id) DO NOTHING;
-  IF NOT FOUND THEN  -- the claim exists, so this call was sent again
+  IF NOT FOUND THEN  -- the claim already exists, so this call is a retry
     RETURN @schema@.standing(s, @schema@.sent_again(s.id, p_id), now);
   END IF;
   IF fits THEN

@@ -1,8 +1,16 @@
--- Cells: values and keyed entries that only the holder of a lease may write. Clients call one function for each
--- operation. It locks the cell's row first.
+-- The tables and functions for cells. A cell is a stored value plus key-value entries, which only the holder of a lock
+-- may write. Clients call one function for each operation. Functions that write lock the cell's row first.
 --
--- The columns turnstile, token, claim and opening are the cell's fence: who may write it. `open` and `put` return the
--- cell's state, and whether the call was accepted. `is_foreign` says that the cell belongs to another turnstile.
+-- A holder must open a cell before writing it, which locks out all earlier writers. Four columns identify the current
+-- writer, and together are called the fence:
+--
+--   turnstile  the lock that protects the cell
+--   token      the writer's fencing token
+--   claim      the id of the writer's lock request
+--   opening    a number that goes up each time the same holder opens the cell
+--
+-- `open` and `put` return the cell's state, and whether the call was accepted. `is_foreign` is true if `open` was
+-- refused because a different lock protects the cell.
 
 CREATE TABLE @schema@.cell (
   id bigint GENERATED ALWAYS AS IDENTITY,
@@ -14,7 +22,7 @@ CREATE TABLE @schema@.cell (
   version bigint NOT NULL DEFAULT 1,
   value bytea,
   op bytea,                            -- the operation id of the last accepted put
-  applied text NOT NULL DEFAULT ''     -- for each change of that put, whether it took effect: 0 or 1
+  applied text NOT NULL DEFAULT ''     -- one digit per entry change in that put: 1 if it took effect, otherwise 0
 ) WITH (fillfactor = 50);
 
 CREATE TABLE @schema@.entry (
@@ -24,7 +32,8 @@ CREATE TABLE @schema@.entry (
   PRIMARY KEY (cell, key)
 );
 
--- Raise the cell's fence to a newer lease, or a newer opening by the same lease. Create the cell if there is none.
+-- Make the caller the cell's only writer, and create the cell if it is missing. To take over, the caller needs a higher
+-- fencing token, or the same lease and a higher `p_opening`. A retry by the current writer is accepted too.
 CREATE FUNCTION @schema@.open(p_name bytea, p_turnstile bytea, p_token bigint, p_claim bytea, p_opening bigint)
 RETURNS TABLE (
   accepted boolean, version bigint, token bigint, value bytea, applied text, is_foreign boolean, turnstile bytea
@@ -58,8 +67,9 @@ BEGIN
     SELECT ours AND c.opening = p_opening, c.version, c.token, c.value, '', false, c.turnstile;
 END $$;
 
--- Write the value and entries, if the fence and the version are the current ones. The arrays have one element for each
--- change of an entry: p_verbs says whether the entry is deleted (d), created only if it is missing (c), or set (s).
+-- Write the value and the entries, if the caller is the cell's current writer and `p_version` is its current version.
+-- The three arrays have one element per entry to change. In `p_verbs`, 'd' deletes the entry, 'c' creates it only if it
+-- is missing, and 's' sets it.
 CREATE FUNCTION @schema@.put(
   p_name bytea, p_turnstile bytea, p_token bigint, p_claim bytea, p_opening bigint, p_version bigint, p_op bytea,
   p_value bytea, p_verbs text[], p_keys bytea[], p_contents bytea[]

@@ -1,30 +1,31 @@
--- How claims end, and how one client after the other gets a lock that many want.
+-- The functions that release and expire lock requests (claims), and that pass a contended lock from one client to the
+-- next. turnstile.sql explains the terms.
 --
--- A notification wakes every session that listens to any channel of the database. Where many clients take one lock from each
--- other, that costs more than everything else. So they use turn locks, which are advisory locks: the session of a client
--- that waits holds the turn lock of its own claim until it leaves, and waits for that of the claim before it. So the end of
--- a claim wakes one session.
+-- NOTIFY wakes every session that listens on any channel of the database. When many clients compete for one lock, that
+-- costs more than everything else. So waiters use PostgreSQL advisory locks instead, called turn locks here. A waiter's
+-- session takes the turn lock of its own claim, and holds it until the claim is released. It then blocks on the turn
+-- lock of the claim ahead. So each release wakes only one session.
 --
--- If the `inbox` of a waiting claim begins with '+', its client learns by the turn lock of the claim before it that it is
--- admitted, and is notified otherwise. Turn locks carry no information: whoever was woken reads the tables. When a claim
--- leaves out of turn, the next one is notified from then on.
+-- A claim's `inbox` starts with '+' if its client waits in this way. Other waiters are woken by NOTIFY. If a waiter
+-- leaves the queue before its turn, the one behind it is switched to NOTIFY. A turn lock only wakes a client, which
+-- then reads the tables to learn whether it holds the lock.
 --
--- The key of a claim's turn lock is its token # (the turnstile's id << 51).
+-- The key of a claim's turn lock is: token XOR (the turnstile's id << 51). PostgreSQL writes XOR as #.
 
--- Let the claim behind the token `p_token` be notified from now on.
+-- Switch the next claim after the token `p_token` from waiting on a turn lock to being woken by NOTIFY.
 CREATE OR REPLACE FUNCTION @schema@.notify_next(p_turnstile bigint, p_token bigint) RETURNS void LANGUAGE sql AS $$
   UPDATE @schema@.claim SET inbox = ltrim(inbox, '+') WHERE turnstile = p_turnstile AND left(inbox, 1) = '+'
     AND token = (SELECT token FROM @schema@.claim WHERE turnstile = p_turnstile AND token > p_token ORDER BY token LIMIT 1)
 $$;
 
--- Return the token of a claim whose client has sent `enter` again. From now on it is notified, because the session that
--- held its turn lock may have ended.
+-- Return the token of an existing claim whose client has retried `enter`. Also switch the claim to NOTIFY, because the
+-- session that held its turn lock may have ended.
 CREATE OR REPLACE FUNCTION @schema@.sent_again(p_turnstile bigint, p_id bytea) RETURNS bigint LANGUAGE sql AS $$
   UPDATE @schema@.claim SET inbox = ltrim(inbox, '+') WHERE turnstile = p_turnstile AND id = p_id RETURNING token
 $$;
 
--- Delete claims whose lease has ended or whose client's connection is closed, and admit others in their place.
--- If the clock was set back, leases are shortened, so that none lasts longer than its full length from now.
+-- Delete expired claims, and `tied` claims whose connection has closed. Admit waiters in their place. If the clock was
+-- set back, first shorten the leases so that none ends more than its TTL from now.
 CREATE OR REPLACE FUNCTION @schema@.sweep(s @schema@.turnstile, now bigint) RETURNS @schema@.turnstile LANGUAGE plpgsql AS $$
 DECLARE
   c record;
@@ -57,9 +58,10 @@ BEGIN
   RETURN s;
 END $$;
 
--- Remove a claim, and admit others in its place. Return whether it existed. With `p_bury`, or if there was no such
--- claim, add a tombstone that refuses an `enter` of this claim that arrives late. `p_stone` is how long the tombstone
--- is kept.
+-- Remove a claim, and admit waiters in its place. Return whether the claim existed.
+--
+-- If `p_bury` is true or the claim does not exist, also add a tombstone. It refuses a delayed `enter` for the same
+-- claim, and is kept for `p_stone` microseconds.
 CREATE OR REPLACE FUNCTION @schema@.leave(p_address bytea, p_id bytea, p_bury boolean, p_stone bigint) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -119,9 +121,13 @@ BEGIN
 END $$;
 
 
--- Do the same as `enter` for a claim of weight 1 on a lock, and take its turn lock if it has to wait. Then the reply has two
--- more words: the turnstile's id, and the token of the claim whose turn lock to wait for, or 0 if the client is notified.
--- The setting holdfast.turn keeps the reply for `await_turn`, which the client sends at the same time.
+-- Acquire an exclusive lock or join its queue, like `enter`. If the claim has to wait, also take its turn lock.
+--
+-- The reply for a waiting claim has two more numbers. The first is the turnstile's id. The second is the token of the
+-- claim whose turn lock to wait for, or 0 if the client will be woken by NOTIFY.
+--
+-- The client sends `await_turn` without waiting for this reply. So the reply is passed to that function in the session
+-- setting holdfast.turn.
 CREATE OR REPLACE FUNCTION @schema@.enter_in_turn(
   p_address bytea, p_id bytea, p_ttl bigint, p_inbox text, p_owner bytea, p_payload bytea
 ) RETURNS text LANGUAGE plpgsql AS $$
@@ -135,7 +141,8 @@ DECLARE
   locked boolean;
 BEGIN
   IF current_setting('transaction_isolation') <> 'read committed' THEN PERFORM @schema@.refuse_isolation(); END IF;
-  -- `since` and `ttl` are free while claims are in their own table. They return the former values of two other columns.
+  -- RETURNING gives only new values, but the old `tail_end` and `last` are needed. So copy them to `since` and `ttl`,
+  -- which are unused while there is no inline claim.
   UPDATE @schema@.turnstile t SET
     waiting = waiting + 1, last = greatest(last + 1, now), touched = greatest(touched, now), wanted = frontier,
     next_end = least(next_end, now + p_ttl), tail_end = now + p_ttl, since = tail_end, ttl = last
@@ -150,7 +157,8 @@ BEGIN
       locked := pg_try_advisory_lock(token # (queue << 51));
       RETURN set_config('holdfast.turn', concat_ws(' ', 2, token, 0, greatest(0, look_at - now), queue, before), false);
     END IF;
-    UPDATE @schema@.turnstile SET waiting = waiting - 1 WHERE address = p_address;  -- sent again
+    -- The claim already exists, so this call is a retry. Do not count the waiter twice.
+    UPDATE @schema@.turnstile SET waiting = waiting - 1 WHERE address = p_address;
   END IF;
   reply := @schema@.enter(p_address, p_id, false, 1, p_ttl, 1, '', p_inbox, false, p_owner, p_payload);
   IF left(reply, 2) = '2 ' THEN
@@ -162,9 +170,11 @@ BEGIN
   RETURN reply;
 END $$;
 
--- After `enter_in_turn`, wait for at most `p_wait` milliseconds until another session releases the turn lock of the claim
--- ahead. Then return whether this client's claim is admitted ('a'), also if others wait behind it ('b'), or not (an empty
--- text).
+-- Wait until the turn lock of the claim ahead is released, for at most `p_wait` milliseconds. Call this after
+-- `enter_in_turn`, in the same session. The result is one of these:
+--   'a'  this client now holds the lock, and nobody is waiting
+--   'b'  this client now holds the lock, and others are waiting
+--   ''   this client does not hold the lock, or had no turn lock to wait for
 CREATE OR REPLACE FUNCTION @schema@.await_turn(p_address bytea, p_wait text) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
   turn text := current_setting('holdfast.turn', true);
@@ -175,15 +185,16 @@ BEGIN
   locked := set_config('lock_timeout', p_wait, true) IS NULL;
   BEGIN
     locked := pg_advisory_xact_lock_shared(split_part(turn, ' ', 6)::bigint # (split_part(turn, ' ', 5)::bigint << 51)) IS NULL;
-  EXCEPTION WHEN lock_not_available OR query_canceled OR deadlock_detected THEN  -- the table says what is true now
+  EXCEPTION WHEN lock_not_available OR query_canceled OR deadlock_detected THEN
+    -- Ignore the error. However the wait ended, the query below finds out who holds the lock.
   END;
   SELECT t.waiting INTO behind FROM @schema@.turnstile t
     WHERE t.address = p_address AND t.frontier = split_part(turn, ' ', 2)::bigint;
   RETURN CASE WHEN behind > 0 THEN 'b' WHEN behind = 0 THEN 'a' ELSE '' END;
 END $$;
 
--- Do the same as `leave` in the session that holds the turn lock of the claim, and release this lock. The client that waits
--- for the lock is not notified.
+-- Remove a claim, like `leave`, and release its turn lock. Call this in the session that holds that turn lock.
+-- Releasing it wakes the next waiter, so the fast path here sends no NOTIFY.
 CREATE OR REPLACE FUNCTION @schema@.pass_on(
   p_address bytea, p_id bytea, p_bury boolean, p_stone bigint, p_queue bigint, p_token bigint
 ) RETURNS boolean LANGUAGE plpgsql AS $$
@@ -194,11 +205,13 @@ DECLARE
   locked boolean;
 BEGIN
   IF current_setting('transaction_isolation') <> 'read committed' THEN PERFORM @schema@.refuse_isolation(); END IF;
-  -- The session's lock becomes one of this transaction. So it ends after the commit, when others see the change.
+  -- Convert the session-level turn lock to a transaction-level one. It is then released only after the commit, so the
+  -- next waiter sees the change when it wakes.
   locked := pg_advisory_xact_lock(key) IS NULL;
   locked := pg_advisory_unlock(key);
   IF NOT p_bury THEN
-    -- The capacity and the channel are as in `enter_in_turn`, since they change only while the queue is empty.
+    -- The capacity and the channel need no check. They change only while the queue is empty, so they are still as
+    -- `enter_in_turn` found them.
     SELECT token INTO next FROM @schema@.claim WHERE turnstile = p_queue AND token > p_token ORDER BY token LIMIT 1;
     UPDATE @schema@.turnstile SET
       waiting = waiting - 1, first = next, frontier = next, touched = greatest(touched, now),
@@ -210,7 +223,7 @@ BEGIN
         SELECT FROM @schema@.claim c WHERE c.turnstile = p_queue AND c.token = next AND left(c.inbox, 1) = '+'
       );
       IF FOUND THEN
-        p_stone := length(set_config('synchronous_commit', 'off', true));  -- see `leave`
+        p_stone := length(set_config('synchronous_commit', 'off', true));  -- `leave` explains why this is safe
         RETURN true;
       END IF;
       UPDATE @schema@.turnstile SET waiting = waiting + 1, first = p_token, frontier = p_token WHERE address = p_address;

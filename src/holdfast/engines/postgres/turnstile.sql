@@ -1,42 +1,44 @@
--- Turnstiles: named queues of claims. Clients call one function for each operation. @schema@ is replaced by the quoted
--- name of the schema.
+-- The tables and basic functions for locks, semaphores, elections and groups. Clients call one function for each
+-- operation. @schema@ is replaced by the quoted name of the schema.
+--
+-- Each lock has a queue, called a turnstile. Each lock request in that queue is a claim. A claim is either admitted,
+-- meaning that it holds the lock, or waiting. Claims are ordered by fencing token, and those up to the token `frontier`
+-- are admitted. All times are microseconds since 1970 on the server's clock.
 --
 -- Isolation: every function first locks the turnstile's row, and only then reads the clock and the claims. Under READ
--- COMMITTED each of its statements sees everything that was committed before that statement, so also what the previous
--- owner of the lock wrote. Under any other isolation level it would see the state from before it waited for the lock.
--- Therefore the functions refuse to run under other levels.
+-- COMMITTED, each statement then sees what the previous owner of the row lock wrote. Under other isolation levels, it
+-- would see the state from before it waited for the row lock. So the functions refuse to run under other levels.
 --
--- Fast paths: two frequent cases need a single UPDATE, namely entering a free turnstile, and joining a queue in which
--- others wait already. This UPDATE uses a time that was read before it waited for the row's lock. So a lease may end a
--- little early on the server, but never before its holder expects, who counts from before the call.
+-- Fast paths: two frequent cases need only one UPDATE of the turnstile. They are taking a free lock, and joining a
+-- queue that already has waiters. This UPDATE uses a time that was read before it waited for the row lock, so a lease
+-- may end a little early on the server. That is safe, because the client counts its lease from before it sent the call.
 --
--- A turnstile with only one claim keeps it in its own row, in the columns from `alone` on. So entering and leaving a
--- lock that nobody else wants take one UPDATE each. Every other operation first moves this claim into the table
--- `claim`, by calling `unfold`.
---
--- All times are microseconds since 1970 on the server's clock. The admitted claims of a turnstile are those whose token
--- is at most its `frontier`.
+-- A turnstile with only one claim stores it inline, in the columns from `alone` to `payload`. So acquiring and
+-- releasing an uncontended lock take one UPDATE each. Operations without such a fast path first call `unfold`, which
+-- moves the claim to the table `claim`.
 
 CREATE TABLE @schema@.turnstile (
   id bigint GENERATED ALWAYS AS IDENTITY,
   address bytea PRIMARY KEY,           -- namespace, kind and name
   capacity bigint NOT NULL DEFAULT 0,
-  channel text NOT NULL DEFAULT '',    -- the channel that is notified of changes; '' if none is
-  load bigint NOT NULL DEFAULT 0,      -- the weight of all admitted claims
+  channel text NOT NULL DEFAULT '',    -- the NOTIFY channel on which changes are announced, or '' for none
+  load bigint NOT NULL DEFAULT 0,      -- the total weight of the admitted claims
   admitted bigint NOT NULL DEFAULT 0,  -- the number of admitted claims
   waiting bigint NOT NULL DEFAULT 0,   -- the number of waiting claims
   last bigint NOT NULL DEFAULT 0,      -- the last token that was given out
   first bigint NOT NULL DEFAULT 0,     -- no claim has a lower token; lets scans skip the dead rows of former claims
   frontier bigint NOT NULL DEFAULT 0,  -- the highest token that is admitted
-  wanted bigint NOT NULL DEFAULT 0,    -- others want what the claims up to this token hold
-  told bigint NOT NULL DEFAULT 0,      -- the claims up to this token were sent the signal "wanted"
+  wanted bigint NOT NULL DEFAULT 0,    -- another client has asked for the lock held by claims up to this token
+  told bigint NOT NULL DEFAULT 0,      -- claims up to this token were notified that the lock is wanted
   next_end bigint NOT NULL DEFAULT 0,  -- no lease of this turnstile ends before this time
-  tail_end bigint NOT NULL DEFAULT 0,  -- the end of the lease of the claim that came last, unless it is renewed
+  tail_end bigint NOT NULL DEFAULT 0,  -- when the newest claim's lease ends, not counting renewals
   tied boolean NOT NULL DEFAULT false, -- whether some claims may end with their client's connection
   buried bigint NOT NULL DEFAULT 0,    -- the time at which the last tombstone expires
   touched bigint NOT NULL DEFAULT 0,   -- the time of the last use
-  alone bytea,                         -- the id of the only claim. Its weight is load, its token frontier, and the end
-  ttl bigint,                          -- of its lease next_end. NULL if the claims are in the table claim.
+  -- The remaining columns store the inline claim. Its weight is `load`, its token is `frontier`, and its lease ends at
+  -- `next_end`.
+  alone bytea,                         -- the id of the inline claim, or NULL if the claims are in the table `claim`
+  ttl bigint,
   since bigint,
   inbox text,
   owner bytea,
@@ -52,15 +54,17 @@ CREATE TABLE @schema@.claim (
   ttl bigint NOT NULL,
   since bigint NOT NULL,
   ends bigint NOT NULL,
-  inbox text NOT NULL,
-  tied boolean NOT NULL,
+  inbox text NOT NULL,                 -- names the client's NOTIFY channel; turns.sql explains a leading '+'
+  tied boolean NOT NULL,               -- whether the claim ends when its client's connection closes
   owner bytea NOT NULL,
   payload bytea NOT NULL,
-  capacity bigint,                     -- the capacity of the turnstile that the claim came with
+  capacity bigint,                     -- the capacity that the client stated when it made this claim
   PRIMARY KEY (turnstile, token),
   UNIQUE (turnstile, id)
 ) WITH (fillfactor = 50, autovacuum_vacuum_scale_factor = 0.02, autovacuum_vacuum_threshold = 500);
 
+-- A tombstone records that a claim was released, so that a delayed copy of its lock request is refused. `was_there` is
+-- the result of that release, and is returned again if the release is retried.
 CREATE TABLE @schema@.tombstone (
   turnstile bigint NOT NULL,
   id bytea NOT NULL,
@@ -69,7 +73,8 @@ CREATE TABLE @schema@.tombstone (
   PRIMARY KEY (turnstile, id)
 );
 
-CREATE TABLE @schema@.client (  -- the clients whose claims end with their connection for signals
+-- The clients whose claims end when their LISTEN connection closes. `pid` and `started` identify that connection.
+CREATE TABLE @schema@.client (
   inbox text PRIMARY KEY,
   pid integer NOT NULL,
   started timestamptz NOT NULL
@@ -85,7 +90,7 @@ BEGIN
     USING ERRCODE = 'HF001';
 END $$;
 
--- Move the only claim from the turnstile's row into the table `claim`. Return the changed turnstile.
+-- Move the inline claim from the turnstile's row to the table `claim`. Return the updated turnstile.
 CREATE FUNCTION @schema@.unfold(s @schema@.turnstile) RETURNS @schema@.turnstile LANGUAGE plpgsql AS $$
 BEGIN
   INSERT INTO @schema@.claim VALUES
@@ -97,8 +102,8 @@ BEGIN
   RETURN s;
 END $$;
 
--- Create the row of a turnstile that has none, and return it locked. Also delete a few turnstiles that were not used
--- for an hour.
+-- Create the row for a turnstile if it is missing, and return it locked. After creating one, also delete a few
+-- turnstiles that have been unused for an hour.
 CREATE FUNCTION @schema@.found(p_address bytea) RETURNS @schema@.turnstile LANGUAGE plpgsql AS $$
 DECLARE
   s @schema@.turnstile;
@@ -140,8 +145,13 @@ BEGIN
   WHERE address = s.address;
 END $$;
 
--- Return the status of the claim with token `p_token` as 'state token wanted look_in_us'. The last number says after
--- how many microseconds the client should look again, because a claim ahead may have ended by then; -1 means never.
+-- Return the status of the claim with the token `p_token`, as four numbers separated by spaces:
+--   1. the state: 1 for admitted, 2 for waiting
+--   2. the token
+--   3. 1 if the claim is admitted and another client wants the lock, otherwise 0
+--   4. in how many microseconds to check again, because a claim ahead may have expired by then; -1 means never
+-- Other functions reply in the same format, with three more states: 3 for busy, 4 for a claim that no longer exists,
+-- and 5 for a claim that a tombstone refuses.
 CREATE FUNCTION @schema@.standing(s @schema@.turnstile, p_token bigint, now bigint) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
   before record;
@@ -158,12 +168,12 @@ BEGIN
     SELECT min(ends) INTO until FROM @schema@.claim
       WHERE turnstile = s.id AND token >= s.first AND token <= s.frontier;
   END IF;
-  IF s.tied THEN until := least(until, now + 500000); END IF;  -- such claims may end at any time
+  IF s.tied THEN until := least(until, now + 500000); END IF;  -- a connection may close at any time
   RETURN '2 ' || p_token || ' 0 ' || greatest(0, until - now);
 END $$;
 
--- Extend the leases of several claims, and return the status of each, as `standing` does. Callers pass the addresses in
--- ascending order, so that two calls which run at the same time can't deadlock.
+-- Renew the leases of several claims, and return the status of each in the format of `standing`. Callers must pass the
+-- addresses in ascending order, so that concurrent calls cannot deadlock.
 CREATE FUNCTION @schema@.renew(p_addresses bytea[], p_ids bytea[], p_ttls bigint[], p_inboxes text[]) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -232,7 +242,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   ) ORDER BY t.address
 $$;
 
--- Tie the claims of the client with this inbox to the connection that calls this function: they end when it closes.
+-- Register the calling connection for the client `p_inbox`. That client's claims end when this connection closes, if
+-- they are marked as `tied`. Also remove the registrations of closed connections.
 CREATE FUNCTION @schema@.tie(p_inbox text) RETURNS void LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
   DELETE FROM @schema@.client k WHERE NOT EXISTS (SELECT FROM pg_stat_get_activity(NULL) b WHERE b.pid = k.pid);
   INSERT INTO @schema@.client SELECT p_inbox, pid, backend_start FROM pg_stat_get_activity(pg_backend_pid())

@@ -44,24 +44,29 @@ local function value()
   return call('HGET', meta, 'value')
 end
 
--- Whether the fence in the arguments is higher than the stored one.
+-- Return whether the calling writer is newer than the stored one. It is newer if it has a higher fencing token, or if
+-- it is the same holder and has opened the cell again.
 local function newer()
   if not token then return true end
   local ahead = tonumber(ARGV[2]) - tonumber(token)
   return ahead > 0 or (ahead == 0 and claim == ARGV[3] and tonumber(ARGV[4]) > tonumber(opening))
 end
 
+-- Record the caller as the only client that may write the cell.
 local function fence()
   call('HSET', meta, 'turnstile', ARGV[1], 'token', ARGV[2], 'claim', ARGV[3], 'opening', ARGV[4])
   call('PERSIST', meta)
 end
 
+-- Mark the content as written by the caller, with the version `number`.
 local function stamp(number)
   call('HSET', meta, 'at', ARGV[2], 'in', ARGV[4], 'version', number)
   call('HDEL', meta, 'dropped')
 end
 
--- Store a copy. From `first` on the arguments are version, value, whether it has one, op, applied and entries.
+-- Replace the cell with a copy from another server. `from` and `of` are the token and the opening number of the client
+-- that wrote the copy. The copy starts at ARGV[first]: its version, its value, whether it has a value, the id and the
+-- result of the last write, and then its entries.
 local function copy(from, of, first)
   call('DEL', meta, entries)
   fence()

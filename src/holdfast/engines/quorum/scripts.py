@@ -58,11 +58,14 @@ local function publish(reply)
   return reply
 end
 
--- The admitted claim is {id, attempt, number, ttl, since, ends, channel, owner, payload, wanted}.
+-- Store the holder's record, which expires with its lease. `held` is a list of these fields:
+--   1 request id, 2 attempt number, 3 token, 4 TTL, 5 time of the grant, 6 end of the lease, 7 notification channel,
+--   8 owner, 9 payload, 10 whether another client wants the lock
 local function store(key, held)
   call('SET', key, pack(held), 'PX', math.max(1, math.ceil(held[6] - now)))
 end
 
+-- Return the holder's record, or nil if the lock is free or the lease has expired.
 local function holder(key)
   local found = call('GET', key)
   if not found then return nil end
@@ -75,6 +78,7 @@ local function holder(key)
   return held
 end
 
+-- Return the value of the token counter named `shard`, but at least `floor`. A new counter starts from the clock.
 local function number_of(shard)
   local last = tonumber(call('HGET', KEYS[2], shard)) or time[1] * 1000000
   return math.max(last, floor)
@@ -84,6 +88,7 @@ local function raise(shard, number)
   call('HSET', KEYS[2], shard, string.format('%.0f', number))
 end
 
+-- Tell the holder that another client wants the lock, unless it already knows.
 local function want(key, held)
   if held[10] ~= 1 then
     held[10] = 1
@@ -97,7 +102,8 @@ local function forget(w, c, id)
   call('HDEL', c, id)
 end
 
--- A waiting claim is {ttl, since, ends, channel, owner, payload}. It keeps its place in the queue.
+-- Add a waiter to the queue, or renew its lease without changing its position. Its record is a list of these fields:
+--   1 TTL, 2 arrival time, 3 end of the lease, 4 notification channel, 5 owner, 6 payload
 local function await(w, c, id, ttl, channel, owner, payload)
   local found = call('HGET', c, id)
   local since = found and unpack(found)[2] or now
@@ -108,8 +114,8 @@ local function await(w, c, id, ttl, channel, owner, payload)
   end
 end
 
--- The lock is free: signal the first waiting claim. With `keeps`, reserve the lock for it for a moment: otherwise the
--- client that released the lock would always be faster.
+-- Notify the first unexpired waiter that the lock is free. If `keeps` is true, also reserve the lock for that waiter
+-- for TURN_MS. Otherwise the client that released the lock would always take it back first.
 local function nudge(w, c, keeps)
   for _ = 1, 100 do
     local id = call('ZRANGE', w, 0, 0)[1]
@@ -127,7 +133,8 @@ local function nudge(w, c, keeps)
   end
 end
 
--- Whether the lock is reserved for another claim. A claim that did not come in time goes to the end of the queue.
+-- Return whether the lock is reserved for a request other than `id`. A waiter that has let its reservation expire is
+-- moved to the end of the queue.
 local function is_kept(w, c, id)
   local found = call('HGET', c, NEXT)
   if not found then return false end
@@ -139,6 +146,7 @@ local function is_kept(w, c, id)
   return false
 end
 
+-- Return the reply for a request that did not get the lock: 'W', the ms until it should retry, and its queue position.
 local function waiting(held, w, id)
   local place = call('ZRANK', w, id) or 0
   return string.format('W %d %d', held and math.max(1, math.ceil(held[6] - now)) or 2 * TURN_MS, place)

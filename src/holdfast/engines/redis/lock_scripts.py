@@ -82,12 +82,12 @@ local FREE = 4  -- how many fields a lock has that nobody holds
 local h, id, ttl, size
 local holder, start, span, first, last, wanted, top, limit, usual, tombstone, record
 
--- Return what a record says: start, token, ttl, channel, owner, payload.
+-- Return the fields of a lock request's record: lease start, token, TTL, notification channel, owner and payload.
 local function parse(text)
   return string.sub(text, 1, 16), string.sub(text, 17, 32), cmsgpack.unpack(string.sub(text, 33))
 end
 
--- Return for how many ms a lease will last.
+-- Return how many ms remain of a lease that began at `since` (in microseconds) and lasts `length` ms.
 local function left_ms(since, length)
   return length - (now - since) / 1000
 end
@@ -96,12 +96,12 @@ local function tell(channel, text)
   if channel ~= '' then redis.pcall('PUBLISH', channel, text) end
 end
 
--- Let the key live for at least `ms` after now.
+-- Make sure that the lock's hash does not expire within the next `ms` milliseconds.
 local function live(ms)
   if call('PTTL', h) < ms then call('PEXPIRE', h, string.format('%.0f', ms + 10000)) end
 end
 
--- Remove the holder. Admit the first waiting claim whose lease has not ended.
+-- Remove the holder, and grant the lock to the first waiter whose lease has not expired.
 local function pass_on()
   call('HDEL', h, 'c' .. holder)
   while first ~= '' do
@@ -125,7 +125,7 @@ local function pass_on()
   call('HDEL', h, 'o', 'f', 'd', 'w', 'y', 'z', 'e')
 end
 
--- Remove a waiting claim.
+-- Remove the waiter with the id `one` from the doubly linked list of waiters.
 local function remove(one)
   local before, behind = unpack(call('HMGET', h, 'p' .. one, 'n' .. one))
   call('HDEL', h, 'c' .. one, 'p' .. one, 'n' .. one)
@@ -147,8 +147,9 @@ local function remove(one)
   end
 end
 
--- Read the lock and the record of this claim. If the holder's lease has ended, admit the next claim. Return the stored
--- layout if it is another one.
+-- Load the lock, and the record of the request `id`, into the variables declared above. Convert the short storage form
+-- to the long one. If the holder's lease has expired, pass the lock to the next waiter. If the lock is stored in a
+-- different format, do nothing but return that format's version.
 local function read()
   local layout
   layout, holder, start, span, first, last, wanted, top, limit, usual, tombstone, record = unpack(
@@ -188,8 +189,12 @@ local function read()
   if tombstone and string.sub(tombstone, 2) <= now then tombstone = nil end
 end
 
--- Return this claim's status: its state, its token, whether it is wanted, and in how many ms a waiting claim should
--- check again (-1: never).
+-- Return the status of the request `id`, as four numbers separated by spaces:
+--   1. the state: 1 for holding, 2 for waiting
+--   2. the token
+--   3. 1 if it holds the lock and another client wants it, otherwise 0
+--   4. in how many ms a waiter should check again; -1 means never
+-- Expired waiters directly ahead of the request are removed on the way.
 local function status(token)
   if holder == id then return '1 ' .. token .. ' ' .. wanted .. ' -1' end
   local ms
@@ -270,13 +275,15 @@ if holder and ARGV[4] == '1' then return '3 0 0 -1' end
 local token, older, t = now, false, string.sub(h, 1, -2) .. 't'
 local extends = not (limit and top < now and now < limit and usual == ARGV[2])
 if extends then
-  -- Reading all fields is costly in a long queue, so there it is not done for each claim with another ttl.
+  -- Removing tombstones reads the whole hash, which is slow for a long queue. So while the lock is held, wait until the
+  -- deadline `limit` has passed, instead of doing it for every request with a different TTL.
   if size > FREE and not (holder and now < limit) then forget() end
   local stored = not top and redis.pcall('GET', t)
   if type(stored) ~= 'string' then stored = nil end
   token, limit, older = next_token(KEYS[2], top or stored, top and 10000000 or 0, is_trace(stored))
 end
--- Without a token, the fields of this hash are tombstones, however many they are.
+-- Decide whether the short storage form can be used. A hash without a last token (`top`) contains only tombstones, so
+-- it must not be mistaken for a free lock even if it has FREE fields.
 local alone = not holder and size == (top and FREE or 0)
 if extends and top then redis.pcall('SET', t, (older and alone and token or limit) .. ' ', 'PX', 3610000) end
 if older and alone then
@@ -374,7 +381,7 @@ for i = 1, #KEYS do
   local text = call('HGET', key, field)
   local age = text and clock - text:sub(1, 16)
   if text and age >= 0 and age < ttl * 1000 and text:sub(33, 32 + #changed) == changed then
-    -- The key outlives a lease by a minute, so it is enough to extend it once in each period of 50 s.
+    -- The key outlives the lease by a minute. So check its expiry only at the first renewal in each 50 s period.
     if age > clock % 50000000 and call('PTTL', key) < ttl + 60000 then call('PEXPIRE', key, math.ceil(ttl) + 70000) end
     if redis.pcall('HSET', key, field, now .. text:sub(17)) == 0 then
       local reply = '1 ' .. text:sub(17, 32) .. ' 0 -1'
@@ -388,14 +395,15 @@ if not missing then return table.concat(replies, ' ') end
 """,
     _COMMON,
     r"""
--- Return a record whose lease begins now.
+-- Return the record `text` with its lease restarted now. `changed` is the packed TTL and notification channel to use.
 local function renewed(text, changed)
   if string.sub(text, 33, 32 + #changed) == changed then return now .. string.sub(text, 17) end
   local _, token, _, _, owner, payload = parse(text)
   return now .. token .. changed .. cmsgpack.pack(owner, payload)
 end
 
--- Store fields. A server that is out of memory allows that only after another write.
+-- Set fields of the lock's hash. A server that is out of memory refuses HSET as a script's first write. In that case,
+-- do a harmless HDEL and try again.
 local function store(...)
   if type(redis.pcall('HSET', h, ...)) == 'table' then
     call('HDEL', h, '')
@@ -403,7 +411,7 @@ local function store(...)
   end
 end
 
--- Renew one claim, and return its status.
+-- Renew the request for the lock KEYS[i], and return its status.
 local function renew(i)
   local changed = ARGV[3 * i]
   h, id, ttl = KEYS[i], ARGV[3 * i - 2], ARGV[3 * i - 1]
@@ -437,8 +445,8 @@ return table.concat(replies, ' ')
 )
 
 _CLAIMS = r"""
--- Return the claims of a lock whose leases have not ended, the holder first. Each has its id, its record, when its
--- lease began or was renewed, and whether it is admitted.
+-- Return a lock's holder and waiters, in that order, without those that have expired. Each item has the id, the record,
+-- the time when the lease began or was renewed, and 1 for the holder or 0 for a waiter.
 local function claims(key)
   h, id, size = key, '', 0
   local layout = read()

@@ -65,16 +65,23 @@ class Script:
 LAYOUT_LINE = f"local LAYOUT = '{LAYOUT}'"
 
 TOKENS = r"""
--- Return whether a client of the first release has written this value of a key ``t``.
+-- Return whether `value`, read from a lock's key ``t``, was written by a client of holdfast's first release. Newer
+-- clients append a space.
 local function is_trace(value)
   return type(value) == 'string' and string.sub(value, -1) ~= ' '
 end
 
--- Return a token above all earlier ones of a turnstile. `last` is the last of them, if it is known. `key` has the
--- highest token of the namespace, and a bound up to which others may have been handed out since.
--- The second result is the new bound, `ahead` µs after the clock. The third one says whether clients of the first
--- release may be in use. That is so for an hour after `older` was set. It is also so after a first use of the
--- namespace, if the client has `met` them before, or if the database has a trace of them or too many keys to be sure.
+-- Issue a fencing token that is higher than all earlier tokens of a lock.
+--   key    the Redis key with the namespace's highest token, and an upper bound for tokens issued since then
+--   last   the lock's last token, if known
+--   ahead  for how many microseconds to reserve future tokens, by raising that bound
+--   older  whether the caller has evidence of old clients, meaning those of holdfast's first release
+--   met    whether the calling client has seen old clients before
+-- Return the token, the end of the reserved range, and whether old clients may be in use.
+--
+-- Old clients are assumed for an hour after a call with `older`. They are also assumed for an hour after the
+-- namespace's first use, in three cases: `met` is set, a key written by one is found, or there are too many keys to
+-- check.
 local function next_token(key, last, ahead, older, met)
   local highest, bound, old_until = string.match(call('GET', key) or '', '^(%d+) ?(%d*) ?(%d*)$')
   local clock = time[1] * 1000000 + time[2]
@@ -84,7 +91,8 @@ local function next_token(key, last, ahead, older, met)
     local page = redis.pcall('SCAN', '0', 'MATCH', 'holdfast:{*:*:*}:t', 'COUNT', '1000')
     older = older or met or page[1] ~= '0'
     for _, name in ipairs(page[2] or {}) do
-      -- This user may not be allowed to read the key. Asking first, where Redis can, keeps that out of the ACL log.
+      -- The Redis user may lack permission to read this key. Check first, if the server supports that, to avoid an
+      -- entry in the ACL log.
       if not older and (not redis.acl_check_cmd or redis.acl_check_cmd('GET', name)) then
         older = is_trace(redis.pcall('GET', name))
       end
@@ -108,13 +116,15 @@ local time = call('TIME')
 local now = time[1] * 1000 + time[2] / 1000
 local messages = {}
 
+-- Queue a message for `publish` to send at the end of the script.
 local function message(channel, text)
   if channel ~= '' then
     messages[#messages + 1] = {channel, text}
   end
 end
 
--- Announce that the turnstile changed. `announces` is 2 on a cluster: there Redis 7 can publish within one shard.
+-- Queue a message that tells watchers that the lock's queue has changed. `s.announces` is 0 if such messages are off.
+-- It is 2 on a cluster, where Redis 7 can publish within one shard.
 local function announce(s)
   if s.announces > 0 then
     messages[#messages + 1] = {s.h, '', s.announces}
@@ -130,24 +140,29 @@ local function publish(reply)
   return reply
 end
 
--- Return a claim's record: token, weight, ttl, when it entered, channel, owner, payload, and that of a semaphore also
--- the capacity that it came with.
+-- Return the fields of the lock request `id`: token, weight, TTL, arrival time, notification channel, owner and
+-- payload. A request for a semaphore also has the capacity that its client stated.
 local function record(s, id)
   return unpack(call('HGET', s.h, 'c' .. id))
 end
 
--- Return how long the keys have to live: until the last lease has ended.
+-- Return the expiry for the queue's keys, in ms. They must outlive the last lease.
 local function live_ms(s)
   return math.ceil(s.last - now) + 1000
 end
 
--- Pack the totals. `load`: the weight of all admitted claims. `last`: when the last lease ends. `longest`: the longest
--- ttl. `top`: the highest admitted token. `wanted`: the highest token of a claim that was told that others wait.
+-- Serialize the summary of the queue `s`. These fields need explaining:
+--   load     the total weight of the holders
+--   last     when the last lease ends
+--   longest  the longest TTL
+--   top      the highest token that has been granted the lock
+--   wanted   the highest token whose holder was told that others are waiting
 local function totals(s)
   return pack(s.capacity, s.announces, s.load, s.admitted, s.waiting, s.last, s.longest, s.top, s.wanted)
 end
 
--- Store the totals after a change that made no lease longer.
+-- Store the queue's summary, or delete its hash if the queue is empty. The keys' expiry is not extended, so use `save`
+-- after a change that makes a lease longer.
 local function store(s)
   if s.admitted + s.waiting == 0 then
     call('DEL', s.h)
@@ -156,8 +171,8 @@ local function store(s)
   end
 end
 
--- Store the totals and a new claim. Let every key live until the last lease has ended. `token` is stored for clients of
--- the first release.
+-- Store the queue's summary, and extend the keys' expiry to outlast every lease. If `claim` is given, store it as the
+-- record of the request `id`. If `token` is given, store it for clients of holdfast's first release.
 local function save(s, token, id, claim)
   local live = live_ms(s)
   if token then call('SET', s.t, token .. ' ', 'PX', live + 60000) end
@@ -174,7 +189,7 @@ local function save(s, token, id, claim)
   end
 end
 
--- Remove a claim. The claims with a token up to `top` are admitted.
+-- Remove a holder or waiter from the queue. It is a holder if its token is at most `s.top`.
 local function remove(s, id, token, weight)
   call('HDEL', s.h, 'c' .. id)
   if token <= s.top then
@@ -187,15 +202,16 @@ local function remove(s, id, token, weight)
   end
 end
 
--- Admit the claims that fit after others were removed, in the order of their tokens. Each gets one message: 'a', or 'b'
--- if others still wait, which means that its lease is wanted.
+-- Grant the lock to the waiters that now fit, in token order. Call this after removing others. Each new holder gets one
+-- message, which starts with 'b' if others are still waiting, and otherwise with 'a'.
 local function admit(s)
   local admitted, was_empty = {}, s.admitted == 0
   for _ = 1, BATCH do
     if s.waiting == 0 then break end
     local id = call('ZRANGE', s.w, 0, 0)[1]
     local token, weight, _, _, channel, _, _, capacity = record(s, id)
-    -- A claim of the first release has no capacity of its own. It once fitted, so it must not wait for ever.
+    -- Requests from holdfast's first release store no capacity. Such a request was within the capacity when it was
+    -- made, so use at least its weight. Otherwise it could wait forever.
     s.capacity = capacity or math.max(s.capacity, weight)
     if s.load + weight > s.capacity then break end
     call('ZADD', s.a, call('ZSCORE', s.e, id), id)
@@ -212,7 +228,7 @@ local function admit(s)
   store(s)
 end
 
--- The server's clock was set back: let no lease end later than its ttl from now.
+-- Shorten the leases so that none ends more than its TTL from now. Call this when the server's clock has been set back.
 local function rewind(s)
   for _, ends in ipairs({s.a, s.e}) do
     local all = call('ZRANGE', ends, 0, -1, 'WITHSCORES')
@@ -225,8 +241,9 @@ local function rewind(s)
   save(s)
 end
 
--- Return the turnstile whose keys follow `offset`, without expired claims (nil if it has none), and the record of this
--- claim. If the stored layout is another one, return only that, as the third value.
+-- Load the queue whose five keys start at KEYS[offset + 1], and remove expired requests. Return the queue's summary and
+-- the packed record of the request `id`, or nil if the queue is empty. If the queue is stored in a different format,
+-- return nil, nil and that format's version.
 local function fetch(offset, id)
   local h = KEYS[offset + 1]
   local found = call('HMGET', h, 'v', 's', 'c' .. id)
@@ -251,8 +268,8 @@ local function fetch(offset, id)
   return s, claim
 end
 
--- Tell the admitted claims that others wait for them. Those with a token up to `wanted` were told before.
--- Return whether the totals changed.
+-- Tell the holders that another client wants the lock. Those with a token up to `s.wanted` have already been told.
+-- Return whether the queue's summary changed.
 local function mark_wanted(s)
   if s.wanted >= s.top then return false end
   for _, id in ipairs(call('ZRANGE', s.a, 0, BATCH - 1)) do
@@ -263,8 +280,12 @@ local function mark_wanted(s)
   return true
 end
 
--- Return a claim's status: its state, its token, whether it is wanted, and in how many ms a waiting claim should check
--- again (-1: never). `rank` is its position among the waiting claims, if that is known.
+-- Return the status of a lock request, as four numbers separated by spaces:
+--   1. the state: 1 for holding, 2 for waiting
+--   2. the token
+--   3. 1 if it holds the lock and another client wants it, otherwise 0
+--   4. in how many ms a waiter should check again; -1 means never
+-- `rank` is the request's position among the waiters, if the caller knows it.
 local function status(s, id, token, admitted, rank)
   if admitted then
     local wanted = (s.waiting > 0 or token <= s.wanted) and 1 or 0

@@ -38,7 +38,8 @@ local function milliseconds()
   return time[1] * 1000 + math.floor(time[2] / 1000)
 end
 
--- Returns store, epoch, state, incarnation, run ID and compared_ms; nil if another release wrote the marker.
+-- Parse the server's status record (`NodeMarker`). Return its fields: store, epoch, state, incarnation, run ID and
+-- compared_ms. Return nil if the record is in the format of another holdfast release.
 local function marker_of(data)
   local layout, rest = string.match(data, '^(%S+) (.*)$')
   if layout ~= LAYOUT then return nil end
@@ -52,8 +53,9 @@ local function write_marker(store, epoch, state, incarnation, run, compared)
   return data
 end
 
--- Checks the store and epoch in the first two arguments, and adopts a later epoch. Returns the node's state,
--- incarnation and compared_ms, or nil and a refusal.
+-- Check that this server may serve the request. ARGV[1] is the store's ID, and ARGV[2] is the version of its server
+-- list (the epoch). If the client's epoch is newer, store it. Return the server's state, incarnation and compared_ms,
+-- or nil and the reply that refuses the request.
 local function admit()
   local data = call('GET', KEYS[1])
   if not data then return nil, {'-', 'unknown', ''} end
@@ -66,7 +68,8 @@ local function admit()
   return state, incarnation, compared
 end
 
--- Returns -1, 0 or 1: how the stamp at a position of one string compares with that at a position of another string.
+-- Compare two 24-byte versions, which start at the given positions in the strings `left` and `right`. Return -1 if the
+-- left one is lower, 0 if they are equal, and 1 if it is higher.
 local function compare(left, left_at, right, right_at)
   local a, b, c = unpack('>I8I8I8', left, left_at)
   local x, y, z = unpack('>I8I8I8', right, right_at)
@@ -76,10 +79,13 @@ local function compare(left, left_at, right, right_at)
   return 0
 end
 
+-- A record starts with these bytes: 1 format, 2 flags (1 for deleted, 2 for fenced), 3-26 version, 27-34 expiry time in
+-- ms. A fenced record continues with its fence, the lowest version that may still be written.
+-- NONE is the version zero. ABSENT stands in for the record of a key that does not exist.
 local NONE = string.rep('\0', 24)
 local ABSENT = string.char(RECORDS, 1) .. NONE .. string.rep('\0', 8)
 
--- Returns the position of a record's fence; nil if it has none.
+-- Return the position of the fence in the record `data`, or nil if it has none.
 local function fence_at(data)
   return math.floor(string.byte(data, 2) / 2) % 2 == 1 and 35 or nil
 end
@@ -96,13 +102,14 @@ local function with_fence(data, fence)
     string.sub(data, rest)})
 end
 
--- Returns the higher of a record's stamp and fence.
+-- Return the record's version or its fence, whichever is higher.
 local function highest_of(data)
   local at = fence_at(data)
   if at and compare(data, at, data, 3) > 0 then return string.sub(data, at, HEAD) end
   return string.sub(data, 3, 26)
 end
 
+-- Store a record. A tombstone or an expired record is kept for another GRACE ms, so that all replicas learn of it.
 local function write(key, data)
   local expires, deleted = unpack('>I8', data, 27), string.byte(data, 2) % 2 == 1
   if deleted then call('DEL', key) end -- for the same reason as in write_marker
@@ -118,6 +125,7 @@ local function head_of(key)
   return data
 end
 
+-- Return an error reply if the record is in the format of another holdfast release, and otherwise false.
 local function other_layout(data)
   return string.byte(data, 1) ~= RECORDS and {'L', string.sub(data, 1, 1)}
 end
