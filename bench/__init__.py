@@ -1,12 +1,22 @@
-"""Benchmarks. They start the servers of `holdfast.lab.servers`; `herd` uses helpers of the tests.
+"""Benchmarks of holdfast, many of them comparisons with other libraries.
 
-``python -m bench`` (`make bench`) compares locks: ``peers`` lists the libraries, ``workloads`` runs them, ``report``
-and ``targets`` write the results. It includes ``kubernetes`` (elections), ``server_cost`` and ``leases``.
+``python -m bench`` (`make bench`) compares lock libraries. The package ``peers`` lists the libraries, and ``workloads``
+measures them. The modules ``report`` and ``targets`` write the results. The same command also runs three smaller
+benchmarks: ``kubernetes`` (leader elections), ``server_cost`` and ``leases``.
 
-``bench.placement`` (`make bench-placement`) and ``placement_*`` compare consistent
-hashing. ``bench.fleet`` (`make bench-fleet`) measures elections and partitions with member processes, ``bench.store`` a
-sharded store, and ``bench.soak`` what grows during long work. ``overhead``, ``wakeup``, ``herd`` and ``hooks`` are run
-on their own.
+``bench.placement`` (`make bench-placement`) compares libraries for consistent hashing, with the help of
+the ``placement_*`` modules.
+
+``bench.fleet`` (`make bench-fleet`) measures how soon other processes take over from a killed
+leader or owner of partitions.
+
+``bench.store`` measures the sharded key-value store. ``bench.soak`` checks that memory and other resources do not
+keep growing in a long run.
+
+The modules ``overhead``, ``wakeup``, ``herd`` and ``hooks`` are separate benchmarks, each started by itself.
+
+The benchmarks start their own servers with `holdfast.lab.servers`. The tests folder is put on the import path here,
+because ``bench.herd`` uses helpers from it.
 """
 
 import sys

@@ -1,7 +1,10 @@
 """Compare holdfast's locks with those of other libraries: ``python -m bench``, or `make bench`.
 
-The full run writes docs/measured/locks.md, the table of servers.md, and the figures of `holdfast choose`. A run with
-one part (``--engine redis``) only prints, and so does one with ``--quick``, unless it has ``--publish``.
+A full run writes its results to docs/measured/locks.md and servers.md. It also updates the figures
+that `holdfast choose` shows.
+
+With ``--engine redis``, only that backend is measured. With ``--quick``, all measurements are shorter. Both only print
+their results. Add ``--publish`` to ``--quick`` to write the files as well.
 """
 
 from __future__ import annotations
@@ -40,7 +43,7 @@ class Run:
         self.effort = effort
         self.server_costs: dict[str, costs.Costs] = {}
         self.failed: list[str] = []
-        """The parts that could not be measured."""
+        """The names of the measurements that failed with an error, such as "redis" or "elections"."""
         self._started = time.monotonic()
         self._aims = defaultdict[str, list[targets.Target]](list)
         self._sections: list[str] = []
@@ -51,12 +54,17 @@ class Run:
         print(f"  {time.monotonic() - self._started:5.0f} s  {line}", file=sys.stderr, flush=True)
 
     def leave_out(self, line: str) -> None:
-        """Report that something could not be measured, now and at the end of the page."""
+        """Report a measurement that had to be skipped. The message ``line`` is printed now, and repeated at the end
+        of the benchmark's report.
+        """
         self.say(line)
         self._left_out.append(line)
 
     def add(self, part: str) -> None:
-        """Measure one of `PARTS`. If that fails, say so, and keep the results of the others."""
+        """Run one part of the benchmark, such as "redis" or "elections", and add its results to the report.
+
+        An error is not raised, so the other parts can still run. It is printed, and noted in the report.
+        """
         self.say(part)
         try:
             if part == "elections":
@@ -71,7 +79,7 @@ class Run:
                 found = measure(part, self.effort, self.say, self.leave_out)
                 self._sections.append(report.section(found))
                 self._aims[found.engine.title] += targets.of_locks(found)
-        except Exception as error:  # servers and libraries raise errors of many kinds
+        except Exception as error:  # one failed part must not end the whole benchmark
             if not isinstance(error, NOT_HERE):
                 traceback.print_exc()
             self.failed.append(part)
@@ -87,14 +95,16 @@ class Run:
                 self._aims[kind.title].insert(1, targets.of_renewal(found))
 
     def page(self) -> str:
-        """Return the results page."""
+        """Return the report of this benchmark run as a Markdown page."""
         minutes = (time.monotonic() - self._started) / 60
         parts = [head(self.effort, minutes), targets.section(self._aims), *self._sections, *without(self._left_out)]
         return "\n".join(parts)
 
 
 def main() -> int:
-    """Measure the parts that the command line names, and print or write the page. Return the exit code."""
+    """Run the lock benchmarks chosen on the command line, and print or save a Markdown report. Return 1
+    if any failed, otherwise 0.
+    """
     parser = argparse.ArgumentParser(prog="bench", description="Measure locks beside their peers.")
     parser.add_argument("--engine", action="append", choices=PARTS, help="only this one (repeatable)")
     parser.add_argument("--quick", action="store_true", help="about a minute an engine: a first look, no more")
@@ -124,14 +134,20 @@ def main() -> int:
 
 
 def publish(page: str, server_costs: dict[str, costs.Costs]) -> None:
-    """Write the results to the documentation, and to the data of `holdfast choose`."""
+    """Save the benchmark report ``page`` and the table of ``server_costs`` in the documentation. Also update the
+    benchmark figures that the command `holdfast choose` shows.
+    """
     PAGE.write_text(page)
     SERVERS_PAGE.write_text(updated(SERVERS_PAGE.read_text(), server_costs))
     shipped.ship("locks", page)
 
 
 def measure(name: str, effort: Effort, say: Say, leave_out: Say) -> report.Found:
-    """Measure all locks on one server. Libraries that are not installed are reported by ``leave_out``."""
+    """Start a server for the backend ``name``, and benchmark every lock library on it.
+
+    ``effort`` sets how long and how often to measure. The callback ``say`` gets progress messages. The callback
+    ``leave_out`` gets a message for each library that is not installed or fails.
+    """
     of = engine(name)
     with contextlib.ExitStack() as stack:
         urls = {name: stack.enter_context(of.serve())}
@@ -149,7 +165,10 @@ def measure(name: str, effort: Effort, say: Say, leave_out: Say) -> report.Found
 
 
 def head(effort: Effort, minutes: float) -> str:
-    """Return the beginning of the results page, which explains the measurements."""
+    """Return the introduction of the lock benchmark's report, which explains how to read the tables.
+
+    ``effort`` says how many rounds were measured, and how long each was. ``minutes`` is how long the whole run took.
+    """
     return f"""# Locks, measured
 
 Made by `make bench` in {minutes:.0f} minutes: {machine()}.

@@ -1,7 +1,7 @@
-"""Measure a lock on each deployment that `holdfast choose lock` knows, with the settings that it recommends.
+"""Benchmark a lock on each server setup that `holdfast choose lock` can recommend, with the recommended settings.
 
-``python -m bench.choosing`` writes src/holdfast/choose/measured/deployments.json, which is part of the package. The
-measurement is that of `holdfast.choose.measure_locks`, as with ``--measure`` on a user's engine.
+``python -m bench.choosing`` writes the results to src/holdfast/choose/measured/deployments.json, which ships with the
+package. It uses `holdfast.choose.measure_locks`, the same code that ``--measure`` runs on a user's own server.
 """
 
 from __future__ import annotations
@@ -37,11 +37,13 @@ from .shipped import MEASURED, write_choosing
 
 PAGE = MEASURED / "deployments.json"
 UNSYNCED = ("--unsafe-no-fsync", "-Dzookeeper.forceSync=no")
-"""Options that make tests faster, and that no real server should have."""
+"""The command-line options that turn off fsync in etcd and ZooKeeper. They speed up tests,
+but are unsafe in production.
+"""
 
 
 def synced(servers: Iterable[Any]) -> None:
-    """Make servers write to disk before they acknowledge a change, as they do by default."""
+    """Turn fsync back on for the test servers ``servers``, by removing the command-line options that disable it."""
 
     def words(argv: Callable[[], list[str]]) -> list[str]:
         return [word for word in argv() if word not in UNSYNCED]
@@ -66,7 +68,9 @@ def zookeeper(folder: Path) -> ZooKeeperEnsemble:
 
 @contextlib.contextmanager
 def standby(folder: Path) -> Iterator[Any]:
-    """Run a PostgreSQL primary that acknowledges a commit only after its standby has it."""
+    """Start a PostgreSQL primary and a synchronous standby, and yield the primary. Each commit waits until
+    the standby has confirmed it.
+    """
     folders = [folder / "primary", folder / "standby"]
     for subfolder in folders:
         subfolder.mkdir()
@@ -82,7 +86,7 @@ def standby(folder: Path) -> Iterator[Any]:
             primary.sql("SELECT pg_reload_conf()")
             eventually(lambda: primary.sql("SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync'"))
             yield primary
-            # Otherwise the primary would wait for ever for the standby, which stops first.
+            # Turn off synchronous replication. The standby stops first, and the primary would wait for it for ever.
             primary.sql("ALTER SYSTEM RESET synchronous_standby_names")
             primary.sql("SELECT pg_reload_conf()")
 
@@ -112,14 +116,19 @@ def serving(key: str) -> Iterator[str]:
 
 
 BEST = {"round_trip_s": min, "pair_s": min, "kept_pair_s": min, "handovers_per_s": max, "batched_per_s": max}
-"""Figures that other load on the machine can only make worse, so the best round counts.
+"""For each speed figure, the function that picks its best value from several benchmark rounds.
 
-Of all others the median counts.
+A busy machine can only make these figures worse, so the best value is the most accurate. Figures that are not
+listed here use the median.
 """
 
 
 def best(rounds: list[LockFigures]) -> dict[str, float]:
-    """Return the best value of each measured figure from all rounds."""
+    """Combine the results of several benchmark rounds into one value for each field of `LockFigures`.
+
+    Round-trip and acquire-and-release times use the minimum, and throughputs use the maximum. The other
+    measurements use the median.
+    """
     figures: dict[str, float] = {}
     for field in dataclasses.fields(LockFigures):
         value = BEST.get(field.name, statistics.median)([getattr(one, field.name) for one in rounds])

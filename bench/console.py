@@ -32,7 +32,10 @@ ROWS = "document.querySelectorAll('#list tbody tr:not([aria-hidden])').length > 
 
 
 def fill(url: str) -> None:
-    """Fill a server with locks, waiting clients, members and partitions."""
+    """Fill the server at ``url`` with test data for the web console to show.
+
+    The data are held locks, some with a waiter, and a group of workers that own partitions.
+    """
     with holdfast.connect(url, patience_s=60) as client:
         session = client.session
         entered = []
@@ -58,7 +61,7 @@ def worked_s(server: RedisServer) -> float:
 
 
 def cpu_s(*roots: int) -> float:
-    """Return the CPU time of these processes and all their descendants, in seconds."""
+    """Return the total CPU seconds used by the processes with the ids ``roots`` and by all their descendants."""
     children: dict[int, list[int]] = {}
     used: dict[int, float] = {}
     for stat in Path("/proc").glob("[0-9]*/stat"):

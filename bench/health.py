@@ -1,12 +1,15 @@
-"""Measure the failure detector of groups: how often it suspects a living member, and how soon it suspects a dead one.
+"""Measure the failure detector behind `Group.health`: how often it suspects a live group member, and how
+soon it suspects a dead one.
 
-First, real leases are renewed on an overloaded machine, to measure how late renewals are. Then many renewals are
-simulated with these delays. One member renews its lease after each third, give or take a tenth, and another one watches
-it as `Group.health` does. Long stalls, as of a swapped process, are too rare to be measured in a minute. They are
-assumed: one renewal in a thousand is late by a second or more, with the probability s ** -1.5 for s seconds.
+First, clients renew leases on an overloaded machine, to measure how late renewals can be. Then a simulation replays
+those delays over many renewals. One simulated member renews its lease every third of the TTL, give or take 10%. Another
+member watches it, as `Group.health` does.
 
-``python -m bench.health [RENEWALS]`` prints a table for several thresholds and leases. This takes some
-minutes. docs/partitions.md names its main figures.
+Long stalls, such as a process being swapped out, are too rare to measure in a minute. So the simulation adds them: one
+renewal in a thousand stalls for at least a second. A stall lasts longer than s seconds with probability s ** -1.5.
+
+``python -m bench.health [RENEWALS]`` prints a table for several thresholds and TTLs. It takes a few minutes.
+docs/partitions.md quotes the main results.
 """
 
 from __future__ import annotations
@@ -36,7 +39,9 @@ THRESHOLDS = (1, 3, 5, 8, 12, 16)
 LENGTHS_S = (15.0, 3.0)
 CLIENTS, MEASURED_TTL_S, MEASURED_S = 8, 0.9, 45.0
 LAG_S = 0.025
-"""The delay between the time at which a check is due and its result: a random pause and a round trip."""
+"""The seconds by which each check of the simulated failure detector is late. They stand for a random pause and
+a round trip to the server.
+"""
 DEATHS = 200
 
 Delay = Callable[[], float]
@@ -49,7 +54,9 @@ def busy() -> None:
 
 
 def late_by(seconds: float) -> list[float]:
-    """Return how late real leases are renewed on an overloaded machine."""
+    """Overload this machine's CPUs while several clients hold leases for ``seconds`` seconds. Return how many seconds
+    late each lease renewal was.
+    """
     others = [multiprocessing.Process(target=busy, daemon=True) for _ in range(2 * (os.cpu_count() or 1))]
     for other in others:
         other.start()
@@ -60,7 +67,7 @@ def late_by(seconds: float) -> list[float]:
         leases = [client.group("g").join(ttl_s=MEASURED_TTL_S) for client in clients]
         time.sleep(seconds)
         for lease, client in zip(leases, clients, strict=True):
-            with contextlib.suppress(LeaseLost):  # the lease was lost by a long delay, but its earlier renewals count
+            with contextlib.suppress(LeaseLost):  # the overload may have made the lease expire
                 lease.release()
             client.close()
     for other in others:
@@ -69,9 +76,11 @@ def late_by(seconds: float) -> list[float]:
 
 
 def note(found: list[float]) -> Callable[[Event], None]:
-    """Return a hook that records how late a lease is renewed each time.
+    """Return a hook that measures how late each renewal of a lease is. When the lease ends, the hook appends the
+    delays to ``found``, in seconds.
 
-    The shortest intervals between renewals count as punctual.
+    A delay is the time between two renewals, minus the normal interval. The 10th percentile of all those times is
+    taken as the normal interval.
     """
     times: list[float] = []
 
@@ -87,7 +96,9 @@ def note(found: list[float]) -> Callable[[Event], None]:
 
 
 class SimulatedMember:
-    """A simulated member that renews its lease with random delays, and the failure detector that watches it."""
+    """A simulation of two parties: a group member that renews its lease with random delays, and a failure detector
+    that watches the renewals.
+    """
 
     def __init__(self, ttl_s: float, threshold: float, delay: Delay) -> None:
         self.ttl_s, self.delay = ttl_s, delay
@@ -97,7 +108,9 @@ class SimulatedMember:
         self.dies_at = float("inf")
 
     def check(self) -> list[str]:
-        """Simulate the time until the detector's next check, and return the kinds of the events that it reports."""
+        """Run one check of the simulated failure detector, and advance the clock to the next check. Return the kinds of
+        events it reported, such as "SUSPECT".
+        """
         while self.due_at <= min(self.now, self.dies_at):
             self.renewed_at = self.due_at
             self.due_at += self.every_s + self.delay()
@@ -109,9 +122,13 @@ class SimulatedMember:
 
 
 def false_alarms(ttl_s: float, threshold: float, delay: Delay, renewals: int) -> float:
-    """Return how often in a day a living member is wrongly suspected."""
+    """Return how many times a day the failure detector suspects that a live group member has died.
+
+    The simulation covers ``renewals`` renewals of a lease of ``ttl_s`` seconds. ``delay()`` returns how late a renewal
+    is. ``threshold`` is the suspicion level (phi) at which the detector raises the alarm.
+    """
     suspicions, until = 0, 0.0
-    for _ in range(20):  # members differ in their intervals
+    for _ in range(20):  # each member draws a random renewal interval, so average over several
         member = SimulatedMember(ttl_s, threshold, delay)
         until += (end := renewals / 20 * member.every_s)
         while member.now < end:
@@ -120,7 +137,12 @@ def false_alarms(ttl_s: float, threshold: float, delay: Delay, renewals: int) ->
 
 
 def times_to_suspect(ttl_s: float, threshold: float, delay: Delay) -> list[float]:
-    """Return for some members how long after their death they were suspected or reported as gone."""
+    """Simulate the deaths of many group members. Return for each the seconds until the failure detector
+    suspected it or reported it gone.
+
+    ``threshold`` is the suspicion level (phi) at which the detector raises the alarm. ``delay()`` returns
+    how late a lease renewal is.
+    """
     found: list[float] = []
     for _ in range(DEATHS):
         member = SimulatedMember(ttl_s, threshold, delay)
@@ -136,7 +158,9 @@ def times_to_suspect(ttl_s: float, threshold: float, delay: Delay) -> list[float
 
 
 def per_day(rate: float, days: float) -> str:
-    """Return a rate per day as text."""
+    """Format ``rate``, a number of false alarms per day, for a table. Zero is shown as "none in N days", where N is
+    ``days``, the simulated time.
+    """
     return f"none in {days:,.0f} days" if rate == 0 else f"{rate:,.1f}" if rate < 100 else f"{rate:,.0f}"
 
 

@@ -1,6 +1,9 @@
-"""Measure what one more waiter and one hand-over cost a server while n clients wait for a lock.
+"""Measure how a server's work grows with the number of clients that wait for one lock.
 
-The costs are the server's own figures. Prints a table for each engine; arguments select engines by name.
+Two operations are measured: one more client joins the queue, and the lock passes to the next waiter. The costs come
+from statistics that the server reports.
+
+``python -m bench.herd [BACKEND …]`` prints a table for each named backend, or for all of them.
 """
 
 from __future__ import annotations
@@ -32,7 +35,9 @@ from holdfast.lab.servers.zookeeper import ZooKeeperServer
 from .common import machine, serving
 
 SAMPLE = 200
-"""The number of arrivals, and of hand-overs, that are measured for each n."""
+"""How many operations of each kind are measured at each queue length: a client joins the lock's queue, or the lock
+passes to the next waiter.
+"""
 
 Placed = contextlib.AbstractContextManager[tuple[str, Read]]
 
@@ -69,7 +74,9 @@ def _etcd() -> Iterator[tuple[str, Read]]:
 
 FAR = (10, 100, 1_000, 10_000)
 NEAR = (10, 100, 1_000, 3_000)
-"""For engines on which an arriving waiter reads the queue, so that ten thousand would take some minutes."""
+"""The numbers of waiting clients to test on backends where each new waiter reads the lock's whole queue. There, 10,000
+waiters would take minutes.
+"""
 
 ENGINES: Mapping[str, tuple[Callable[[], Placed], tuple[int, ...], float | None]] = {
     "redis": (_redis, FAR, 120.0),
@@ -81,9 +88,11 @@ ENGINES: Mapping[str, tuple[Callable[[], Placed], tuple[int, ...], float | None]
 
 
 def table(name: str, rows: Mapping[int, tuple[Costs, Costs]]) -> str:
-    """Return the table for one kind of server, with a row for each number of waiting clients.
+    """Return a Markdown table of the server's costs on the backend ``name``, with a row for each number of
+    clients waiting for a lock.
 
-    The rows show what it costs the server when the lock passes on, and when a client joins, relative to ten clients.
+    A row shows the cost of passing the lock to the next waiter, and of adding one more waiter. Each cost is also shown
+    as a multiple of the cost with the fewest waiters.
     """
     least = rows[min(rows)]
     columns = list(least[1])
@@ -100,7 +109,9 @@ def table(name: str, rows: Mapping[int, tuple[Costs, Costs]]) -> str:
 
 
 def main(*names: str) -> str:
-    """Measure the servers that are named, or all of them, and return their tables."""
+    """Benchmark long lock queues on the backends ``names``, or on all backends if none is given. Return a Markdown
+    table of server costs for each.
+    """
     parts = []
     for name in names or ENGINES:
         placed, sizes, ttl_s = ENGINES[name]

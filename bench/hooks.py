@@ -1,7 +1,8 @@
-"""Measure what hooks cost an acquire and release on memory://: without hooks, and with each hook that holdfast ships.
+"""Measure how much event hooks slow down acquiring and releasing a lock on memory://.
 
-For comparison, the same methods are compiled without the conditions that check for hooks. That version runs twice in
-each round, so the difference between the two shows how exact the measurement is.
+Clients are timed without hooks, and with each hook that holdfast ships. The baseline is a copy of holdfast's code from
+which the ``if`` statements for hooks were removed. The baseline is timed twice in each round. The difference between
+those two timings shows the noise of the measurement.
 
 ``python -m bench.hooks``
 """
@@ -36,7 +37,9 @@ PAIRS = 100
 
 
 class _Strip(ast.NodeTransformer):
-    """Removes the conditions that check for hooks from Python code, to measure what they cost."""
+    """An AST transformer that deletes holdfast's ``if`` statements for event hooks. The benchmark uses it to measure
+    what those statements cost.
+    """
 
     def visit_If(self, node: ast.If) -> Any:
         asks = {one.attr for one in ast.walk(node.test) if isinstance(one, ast.Attribute)}
@@ -44,7 +47,12 @@ class _Strip(ast.NodeTransformer):
 
 
 def compiled(kind: type, *, strip: bool) -> type:
-    """Return a subclass whose methods are compiled again, with or without the conditions that check for hooks."""
+    """Return a subclass of the class ``kind``, in which the methods that check for event hooks
+    are recompiled from source.
+
+    With the keyword argument ``strip=True``, those checks are removed. With ``strip=False`` they stay, which gives a
+    like-for-like class to compare with.
+    """
     methods: dict[str, Any] = {}
     for name, function in inspect.getmembers(kind, inspect.isfunction):
         tree = ast.parse(textwrap.dedent(inspect.getsource(function)))
@@ -61,7 +69,9 @@ KINDS = {strip: (compiled(Session, strip=strip), compiled(Renewer, strip=strip))
 
 
 def made(client: Any, strip: bool = False) -> Any:
-    """Make a client use the newly compiled classes."""
+    """Switch ``client`` to recompiled copies of `Session` and `Renewer`, and return it. If ``strip`` is true, the
+    copies lack the code that checks for event hooks.
+    """
     session = client.session
     session.__class__, session.renewer.__class__ = KINDS[strip]
     return client
@@ -79,7 +89,9 @@ def tracing(**options: Any) -> TracerProvider:
 
 
 def ready() -> dict[str, Sequence[Hook]]:
-    """Return the hooks to measure, by their names."""
+    """Return the event hooks whose overhead is benchmarked, such as logging and Prometheus. The keys are the row
+    labels of the results table.
+    """
     meters = MeterProvider([InMemoryMetricReader()])
     return {
         "a hook that does nothing": [lambda event: None],
@@ -92,7 +104,7 @@ def ready() -> dict[str, Sequence[Hook]]:
 
 
 def pairs(client: Any) -> Batch:
-    """Return a function that acquires and releases a lock many times."""
+    """Return a function that acquires and releases a lock `PAIRS` times in a loop, together with that count."""
     lock = client.lock("bench")
 
     def run() -> None:
@@ -116,7 +128,12 @@ def async_pairs(client: Any, loop: asyncio.AbstractEventLoop) -> Batch:
 
 
 def clients(client: Callable[..., Any]) -> dict[str, Any]:
-    """Return one client for each row of the table: without hooks, and with each hook."""
+    """Create the clients to compare by calling the factory ``client``, and return them keyed
+    by a label for the results.
+
+    One client has no event hooks. Two more have even the checks for hooks removed. Each of the others has one
+    of the hooks to be measured.
+    """
     return {
         "without their lines": client((), strip=True),
         UNUSED: client(()),
@@ -126,7 +143,9 @@ def clients(client: Callable[..., Any]) -> dict[str, Any]:
 
 
 def measured(title: str, batches: dict[str, Batch]) -> str:
-    """Measure these batches and return their table."""
+    """Time the acquire-and-release loops ``batches``, and return the results as a Markdown table
+    under the heading ``title``.
+    """
     times = interleaved(batches, rounds=61)
     rows = [[name, f"{times.least(name) / 1000:.1f}", times.ratio(name, UNUSED)] for name in batches]
     return f"### {title}\n\n{table(['', 'least µs of CPU', f'× {UNUSED} (middle half)'], rows)}"

@@ -1,6 +1,7 @@
-"""python -m bench.kubernetes [--kills N]: how long a Kubernetes cluster has no leader, beside client-go's election.
+"""Compare leader election on Kubernetes between holdfast and client-go: how long does it take to replace a leader?
 
-Both have leases of 15 s, and two candidates that stand by. `make bench` measures this, too.
+Each library runs one leader and two standby processes, with leases of 15 s. Run
+``python -m bench.kubernetes [--kills N]``. `make bench` includes this benchmark too.
 """
 
 from __future__ import annotations
@@ -31,11 +32,15 @@ CANDIDATES, TTL_S = 3, 15
 LEAVES, KILLED = "leaves", "is killed"
 
 Elections = dict[tuple[str, str], list[float]]
-"""The seconds without a leader, by the library and by how the last leader ended."""
+"""The measured seconds without a leader. Each key is a library's name and what happened to the old
+leader: "leaves" or "is killed".
+"""
 
 
 class Candidate:
-    """A process that prints a line when it leads, and goes on until it is ended."""
+    """A subprocess that runs for leader in an election. It prints a line once it is elected, and stays the
+    leader until it is stopped.
+    """
 
     def __init__(self, command: list[str], led: queue.SimpleQueue[tuple[float, Candidate]]) -> None:
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, cwd=ROOT)
@@ -48,7 +53,11 @@ class Candidate:
 
 
 def elections(command: Callable[[int], list[str]], by: signal.Signals, times: int) -> list[float]:
-    """End the leader by a signal, several times. Return how many seconds it took each time until another one led."""
+    """Stop the current leader ``times`` times by sending it the signal ``by``. Return how many seconds it
+    took to elect each successor.
+
+    ``command(number)`` returns the command line that starts a candidate process.
+    """
     led: queue.SimpleQueue[tuple[float, Candidate]] = queue.SimpleQueue()
     all_ = [Candidate(command(number), led) for number in range(CANDIDATES)]
     found = []
@@ -69,7 +78,9 @@ def elections(command: Callable[[int], list[str]], by: signal.Signals, times: in
 
 
 def candidate(url: str) -> None:
-    """Stand for election by holdfast in this process."""
+    """Run this process as an election candidate that uses holdfast. Print "leads" once it is elected, and stay the
+    leader until a signal arrives.
+    """
     with holdfast.connect(url) as client:
         signal.signal(signal.SIGTERM, lambda *_: sys.exit())
         with client.lock("election", ttl_s=TTL_S):
@@ -78,13 +89,19 @@ def candidate(url: str) -> None:
 
 
 def ours(server: KubernetesServer) -> Callable[[int], list[str]]:
-    """Return the command line of holdfast's candidates in a new namespace."""
+    """Create a new Kubernetes namespace for an election that uses holdfast. Return a function that gives the command
+    line for starting a candidate process there.
+    """
     command = [sys.executable, "-m", "bench.kubernetes", "--candidate", server.new_url()]
     return lambda _: command
 
 
 def client_go(server: KubernetesServer) -> Callable[[int], list[str]]:
-    """Build the candidate of client-go, and return its command line for a new namespace."""
+    """Compile the Go program that runs for leader with client-go, and create a new Kubernetes
+    namespace for its election.
+
+    Return a function that takes a candidate's number, and gives the command line for starting that candidate.
+    """
     subprocess.run(["go", "build", "-o", BUILT, "."], cwd=GO, check=True)
     namespace = server.new_namespace()
     file = server.kubeconfig(namespace)
@@ -92,13 +109,17 @@ def client_go(server: KubernetesServer) -> Callable[[int], list[str]]:
 
 
 def measure(kills: int) -> Elections:
-    """End the leaders of both libraries ``kills`` times in each way. client-go is left out if there is no Go."""
+    """Measure how many seconds holdfast and client-go take to replace a leader.
+
+    For each library, the leader is stopped ``kills`` times with SIGTERM and ``kills`` times with SIGKILL. client-go is
+    skipped if Go is not installed.
+    """
     libraries = {"holdfast": ours, **({"client-go": client_go} if shutil.which("go") else {})}
     found: Elections = {}
     with serving(KubernetesServer) as server, ThreadPoolExecutor() as threads:
         for how, by in ((LEAVES, signal.SIGTERM), (KILLED, signal.SIGKILL)):
             commands = {name: command(server) for name, command in libraries.items()}
-            # The libraries run at the same time, since nearly all that they do is wait.
+            # Measure holdfast and client-go in parallel. Both mostly wait, so they hardly disturb each other.
             running = {name: threads.submit(elections, command, by, kills) for name, command in commands.items()}
             found |= {(name, how): one.result() for name, one in running.items()}
     return found

@@ -23,7 +23,7 @@ def renewals(url: str, leases: int = 10_000, seconds: float = 20.0) -> str:
     """Measure how much CPU time it takes to keep many leases renewed."""
     hf = holdfast.connect(url)
     held = [hf.lock(f"kept:{number}").acquire() for number in range(leases)]
-    time.sleep(6.0)  # wait until every lease was renewed once
+    time.sleep(6.0)  # wait until every lease has been renewed once
     started, started_cpu = time.perf_counter(), time.process_time()
     time.sleep(seconds)
     share = (time.process_time() - started_cpu) / (time.perf_counter() - started)

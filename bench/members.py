@@ -1,8 +1,12 @@
-"""Measure what one more member of partitions costs a Redis server that already has n members.
+"""Measure what it costs a Redis server when one more client joins a group that divides partitions
+of work among its members.
 
-Members join at once until there are n. Then some join one after the other, each after all earlier ones own their
-shares. At the end all leave together. ``python -m bench.members [SIZE …]`` prints a row for each n. The costs are the
-server's own figures.
+For each group size, clients first join concurrently until the group has that size. Then a few more join one
+at a time, and those joins are measured. Each waits until the partitions are spread evenly again. At the end,
+all members leave together.
+
+``python -m bench.members [SIZE …]`` prints a row for each group size. The costs come from the
+statistics that Redis reports.
 """
 
 from __future__ import annotations
@@ -22,26 +26,32 @@ from .common import machine, serving
 COUNT = 512
 PATIENCE_S = 120.0
 REST_S = 0.5
-"""A pause after each change, in which the members store and read the results of the change."""
+"""The seconds to pause after clients have joined the group, before the server's statistics are read. Meanwhile the
+clients finish writing and reading the new assignment of partitions.
+"""
 SIZES = (10, 30, 100, 300)
 SAMPLE = 5
-"""The number of members that join one after the other for each n."""
+"""How many joins are measured at each group size. The new clients join the group one at a time."""
 
 
 class Spent(NamedTuple):
-    """What a server has done so far: the number of script calls, their time in µs, and its CPU time."""
+    """A Redis server's usage counters: the number of script calls, the microseconds spent in scripts,
+    and the total CPU seconds.
+    """
 
     scripts: int
     scripts_us: int
     cpu_s: float
 
     def since(self, before: Spent) -> Spent:
-        """Return what the server has done since an earlier moment."""
+        """Return how much each counter has grown since the earlier snapshot ``before``."""
         return Spent(self.scripts - before.scripts, self.scripts_us - before.scripts_us, self.cpu_s - before.cpu_s)
 
 
 def spent(server: RedisServer) -> Spent:
-    """Return what a server has done so far."""
+    """Read a Redis server's usage counters: the number of script calls, the time spent in
+    scripts, and the total CPU time.
+    """
     info = server.command("INFO", "everything").decode()
     scripts = re.findall(r"cmdstat_eval(?:sha)?:calls=(\d+),usec=(\d+)", info)
     cpu_s = sum(float(one) for one in re.findall(r"used_cpu_(?:sys|user):([\d.]+)", info))
@@ -49,13 +59,17 @@ def spent(server: RedisServer) -> Spent:
 
 
 def is_shared(shares: Sequence[Any]) -> bool:
-    """Return whether all partitions have an owner, and the owners have equal shares."""
+    """Return whether all partitions have an owner and are spread evenly, give or take one. Each item of ``shares`` has
+    the partitions that one client owns.
+    """
     sizes = [len(share.owned) for share in shares]
     return sum(sizes) == COUNT and max(sizes) - min(sizes) <= 1
 
 
 async def shared(shares: Sequence[Any]) -> None:
-    """Wait until every member owns its share of the partitions."""
+    """Wait until all partitions are spread evenly over the clients, or raise `TimeoutError`. Each item of ``shares``
+    has the partitions that one client owns.
+    """
     give_up_at = time.monotonic() + PATIENCE_S
     while not is_shared(shares):
         if time.monotonic() > give_up_at:
@@ -64,7 +78,9 @@ async def shared(shares: Sequence[Any]) -> None:
 
 
 async def run(server: RedisServer, sizes: Sequence[int]) -> None:
-    """Measure the server's work for each number of members, and print the table."""
+    """Measure the script calls and CPU time that ``server`` spends when a client joins a group that shares partitions.
+    Print a row for each group size in ``sizes``.
+    """
     print("| members | the next one: scripts | µs in them | ms of the server's processor | until it has its share |")
     print("| ---: | ---: | ---: | ---: | ---: |")
     clients: list[Any] = []

@@ -1,9 +1,12 @@
-"""Measure what holdfast's Python code adds to the two script calls of an acquire and release.
+"""Measure how much time holdfast's Python code adds to acquiring and releasing a lock on Redis.
 
-The comparison sends the same bytes by hand: the engine's requests are prepared once, so only the claim's id is
-inserted, and the reply is parsed as little as possible. Both run on a stub that answers at once, where only Python code
-remains, and on a real server. On the server CPU time says more than wall time, which depends on how the kernel
-schedules two processes. The same scripts are also called by redis-py, as a program would do.
+The baseline is minimal hand-written code that sends the same two requests. It prepares their bytes once, and only
+inserts a new id for each acquire. It parses as little of the replies as possible. A second comparison calls holdfast's
+Redis scripts through redis-py, as an application would.
+
+holdfast and the baseline both run against a stub that answers at once, which leaves only the time of the Python code.
+They also run against a real server. In that case, trust the CPU time more than the wall time. Wall time depends on how
+the operating system schedules client and server.
 
 ``python -m bench.overhead profile threads`` (or ``asyncio``) shows which functions take the time.
 """
@@ -40,14 +43,18 @@ ID = "0123456789abcdef.00000000"
 
 
 class Packed:
-    """The requests that acquire and release a lock as bytes, split where a client's id has to be inserted."""
+    """The prebuilt bytes of the two Redis requests that acquire and release a lock.
+
+    Each request is stored as a list of pieces. Joining the pieces with the id of a lock
+    request gives the bytes to send.
+    """
 
     def __init__(self, namespace: str) -> None:
         engine = RedisEngine("redis://localhost", namespace)
         claim = Claim(ID, 1, 15.0, ID[:16], "by hand")
         entering = engine.enter(LOCK, claim, False, direct=True)
         self.enter = entering.body.by_sha().split(ID.encode())
-        # After this reply the engine knows that nobody waits, and releases the lock by a plain command.
+        # Fake the reply "acquired, nobody waits". The release is then built as a Redis command, not as a script call.
         entering.parse(b"1 1 0 0")
         self.leave = engine.leave(LOCK, ID, False).body.by_sha().split(ID.encode())
         self._numbers = itertools.count()
@@ -57,7 +64,9 @@ class Packed:
 
 
 class ByHand:
-    """Acquires and releases a lock with as little Python code as possible, over a plain socket."""
+    """The benchmark's baseline: it acquires and releases a Redis lock with minimal Python code, by sending
+    prebuilt bytes over a socket.
+    """
 
     def __init__(self, sock: Any, packed: Packed) -> None:
         self._sock, self._packed = sock, packed
@@ -128,7 +137,9 @@ class ByRedisPy:
 
 
 class AsyncByRedisPy(ByRedisPy):
-    """Acquires and releases a lock by calling holdfast's scripts with redis-py on asyncio."""
+    """A client that the benchmark compares holdfast with. It locks and unlocks by calling holdfast's Redis scripts
+    through redis-py's asyncio API.
+    """
 
     async def pair(self) -> None:  # type: ignore[override]
         asked, leave = self._call()
@@ -141,24 +152,27 @@ def _text(script: Script) -> str:
     return script.by_text.split(b"\r\n", 3)[3][:-2].decode()
 
 
-# -- measuring
+# -- timing holdfast against the hand-written baseline
 
 
 class Costs(NamedTuple):
-    """The wall time and CPU time of one acquire and release in microseconds, as the mean of each round."""
+    """The microseconds of wall time and CPU time that it takes to acquire and release a lock. Each list has one mean
+    for every benchmark round.
+    """
 
     wall: list[float]
     cpu: list[float]
 
 
 Round = Callable[[int], Awaitable[None]]
-"""Does this number of pairs."""
+"""An async function that takes a count, and acquires and releases a lock that many times."""
 
 
 async def measure(ours: Round, by_hand: Round, rounds: int, pairs: int) -> tuple[Costs, Costs]:
-    """Measure holdfast and the shortest possible code in turns, and return the costs of each.
+    """Time holdfast (``ours``) and a minimal hand-written lock client (``by_hand``) alternately,
+    and return the costs of each.
 
-    The first round is not counted.
+    In each round, both acquire and release a lock ``pairs`` times. An extra first round warms up, and is not counted.
     """
     costs = Costs([], []), Costs([], [])
     for number in range(rounds + 1):
@@ -173,7 +187,10 @@ async def measure(ours: Round, by_hand: Round, rounds: int, pairs: int) -> tuple
 
 
 def rows(what: str, costs: tuple[Costs, Costs]) -> list[str]:
-    """Return the table rows of a comparison: one for wall time, and one for CPU time."""
+    """Return two Markdown table rows, one for wall time and one for CPU time, both labelled ``what``.
+
+    ``costs`` has the timings of holdfast and of a baseline. The rows show both, and how much holdfast adds.
+    """
     ours, by_hand = costs
     table = []
     for clock in Costs._fields:
@@ -274,7 +291,9 @@ def main(rounds: int = 600, pairs: int = 20) -> str:
 
 
 def profile(api: str) -> None:
-    """Print the functions that take most of the time, with a server that answers at once."""
+    """Profile acquiring and releasing a lock against a stub server, and print the functions that take the most time.
+    ``api`` is "threads" or "asyncio".
+    """
     with cProfile.Profile() as recorder:
         if api == "threads":
             over_a_stub(20, 500)

@@ -33,13 +33,15 @@ UHASHRINGS = ("uhashring, xxh3", "uhashring, md5", "uhashring, ketama")
 
 
 class Target(NamedTuple):
-    """An aim of the benchmark, and the measured result."""
+    """A performance target, the value that was measured, and whether the target was met."""
 
     what: str
     target: str
     reached: str
     holds: bool | None
-    """Whether the aim was reached. None if there is only a figure."""
+    """Whether the measured value meets the performance target. None if the value is only
+    reported, with no target to meet.
+    """
 
 
 def main() -> None:
@@ -143,9 +145,11 @@ def _cold_batches(targets: list[Target]) -> str:
 
 
 def _batches(nodes: int, keys: list[str]) -> dict[str, Batch]:
-    """Return the libraries' ways to look up many keys at once, for a comparison.
+    """Return the functions to time in the benchmark of bulk lookups, keyed by a label. Each processes a whole batch of
+    keys for a hash ring with ``nodes`` nodes.
 
-    numpy needs two steps: xxhash hashes each key, and a search finds the nodes.
+    The benchmark compares holdfast, a minimal C extension and numpy. For numpy, two steps are timed separately: hashing
+    the keys with xxhash, and searching for their nodes.
     """
     ring = HashRing(node_names(nodes))
     finder: Any = ring._table.finder
@@ -203,9 +207,11 @@ Maker = Callable[[list[str], int], Any]
 
 
 def _changed(make: Maker, rounds: int) -> tuple[float, float, float, float, float]:
-    """Return the times to build a ring, to add and to remove a node, the memory, and the time to build a large ring.
+    """Measure the cost of building and changing the hash rings that ``make`` creates.
 
-    Times are in milliseconds, memory is in bytes per point, and the large ring has 10,000 nodes.
+    Return five numbers. The first three are the milliseconds to build a ring of 1,000 nodes, to add a node,
+    and to remove a node. The fourth is the memory in bytes per virtual node. The fifth is the milliseconds to
+    build a ring of 10,000 nodes.
     """
     names, points = node_names(1000), 512
     build = least_ms(lambda: make(names, points), 3)

@@ -1,4 +1,8 @@
-"""Measure all placement algorithms with 10 to 100,000 nodes: lookups, memory, changes, balance and moved keys."""
+"""Benchmark all of holdfast's consistent hashing algorithms with 10 to 100,000 nodes.
+
+It measures lookup time, memory, and the time to add or remove a node. It also measures how evenly keys are spread, and
+how many keys move when the nodes change.
+"""
 
 from __future__ import annotations
 
@@ -28,12 +32,15 @@ CHANGES = 8
 BALANCE_KEYS = 10_000_000
 MOVING_KEYS = 1_000_000
 ENOUGH = 25
-"""The number of expected moves from which on a share of them means something."""
+"""The minimum sample size for comparing how many keys moved to another node with how many ideally should. If fewer keys
+are expected to move, the ratio is too noisy to report.
+"""
 
 SPREAD = {"ring": 1 / math.sqrt(160), "multiprobe": 1 / math.sqrt(2 * 21 + 1)}
-"""The standard deviation of a node's share by design, relative to the mean.
+"""How unevenly each hashing algorithm spreads keys by design: the standard deviation of a node's share of the keys,
+divided by the mean share.
 
-Algorithms that are not listed have none.
+For algorithms that are not listed, it is zero.
 """
 
 LEGEND = f"""- `bytes / node`: all that building took and keeps, by tracemalloc, the names themselves not counted.
@@ -51,9 +58,11 @@ LEGEND = f"""- `bytes / node`: all that building took and keeps, by tracemalloc,
 
 @dataclass
 class Moved:
-    """How many keys some changes of one kind have moved.
+    """A count of the keys that moved to another node during a series of changes to a hash ring,
+    such as adding several nodes.
 
-    ``ideal`` is the number that had to move, and ``strays`` are keys that moved between two remaining nodes.
+    ``keys`` is how many moved, and ``ideal`` is how many had to. ``strays`` counts the keys that moved needlessly,
+    between two nodes that were not changed.
     """
 
     keys: int = 0
@@ -63,12 +72,14 @@ class Moved:
 
     @property
     def error(self) -> float:
-        """The standard deviation of the number of moved keys, if each key moves at random."""
+        """The sampling error of the number of moved keys: the standard deviation to expect from chance alone."""
         return math.sqrt(self.variance)
 
     @property
     def within(self) -> bool:
-        """Whether the number of moved keys agrees with the ideal within three standard deviations."""
+        """Whether the number of keys that moved to another node is within three standard deviations of ``ideal``,
+        the number that had to move.
+        """
         return abs(self.keys - self.ideal) <= 3 * self.error
 
     def __str__(self) -> str:
@@ -79,7 +90,9 @@ class Moved:
 
 @dataclass
 class Report:
-    """The tables with all results, and those results for which there is an aim."""
+    """The results of the consistent hashing benchmark: its Markdown tables, and the counts of moved keys that
+    are checked against targets.
+    """
 
     page: str = ""
     strays: dict[str, int] = field(default_factory=dict)
@@ -89,7 +102,9 @@ class Report:
 
 
 def made(algorithm: str, size: int) -> Callable[[], Placement]:
-    """Return a function that creates a placement with this algorithm and number of nodes."""
+    """Return a function that builds a key-to-node mapping, such as a hash ring, with ``size`` nodes and the
+    hashing algorithm ``algorithm``.
+    """
     names, options = node_names(size), {}
     if algorithm == "maglev":
         options = {"table_size": 65537 if size <= 655 else next(filter(is_prime, count(100 * size)))}
@@ -147,7 +162,11 @@ def _keys(count: int, seed: int = 4) -> array[int]:
 
 
 def _changes(base: Placement, keys: array[int], kind: str) -> tuple[Moved, float]:
-    """Make some changes of one kind to the nodes. Return the moved keys and the milliseconds of the fastest change."""
+    """Change several nodes of a copy of the hash ring ``base``, one at a time. ``kind`` is "add", "remove", or "weigh"
+    to double a node's weight.
+
+    Return how many of ``keys`` moved to another node over all the changes, and the milliseconds of the fastest change.
+    """
     ring, moved, spent = base.copy(), Moved(), []
     before = np.asarray(ring.locate_slots(keys))
     chosen = random.Random(len(ring)).sample(list(ring.nodes), CHANGES)
@@ -178,10 +197,11 @@ def _changes(base: Placement, keys: array[int], kind: str) -> tuple[Moved, float
 
 
 def _balance(algorithm: str, ring: Any, count: int) -> str:
-    """Return the largest share of a node, divided by the mean share.
+    """Return, as text, the busiest node's share of the keys divided by the mean share.
 
-    It is computed exactly where the shares can be read. Otherwise keys are counted, and the result of an even
-    distribution of as many keys is given for comparison.
+    For the algorithms "ring" and "maglev", the ratio is computed exactly from their tables. For the others, it
+    is estimated by looking up ``count`` keys. The text then also shows the ratio that a perfectly fair random
+    choice of nodes would give.
     """
     finder, size = ring._table.finder, len(ring)
     if algorithm == "ring":

@@ -1,6 +1,6 @@
-"""Build and load a minimal C extension, which only does the lookup of a ring for str keys.
+"""Build and load a minimal C extension that does nothing but look up str keys in a hash ring.
 
-It is the lower limit for times.
+Benchmarks use it as the baseline for how fast a lookup can be.
 """
 
 from __future__ import annotations
@@ -22,7 +22,9 @@ class Floor(Protocol):
 
 
 def floor_of(ring: HashRing) -> Floor:
-    """Return a hash ring in the minimal C extension, with the same points as ``ring``."""
+    """Copy ``ring`` into the benchmark's baseline: a bare hash ring written in C, which
+    shows how fast a lookup can be.
+    """
     table = ring._table
     finder = cast(Any, table.finder)
     points, owners = (memoryview(part).tobytes() for part in (finder.points, finder.owners))

@@ -1,4 +1,7 @@
-"""The lookup functions to compare: those of holdfast, with and without its C kernel, and of other libraries."""
+"""The functions that the consistent hashing benchmark compares. Each finds the node for a key.
+
+They come from other libraries, and from holdfast with and without its compiled extension module.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,9 @@ Get = Callable[[str], object]
 
 
 class _Plain(MetaPathFinder):
-    """Makes Python import the kernel in plain Python in place of the compiled one."""
+    """An import hook that loads the pure-Python source of `holdfast.placement._kernel` instead of the
+    compiled extension module.
+    """
 
     def find_spec(self, fullname: str, path: object, target: object = None) -> ModuleSpec | None:
         if fullname != "holdfast.placement._kernel":
@@ -40,11 +45,16 @@ class _Plain(MetaPathFinder):
 
 
 def twin(*, with_xxhash: bool) -> Any:
-    """Import `holdfast.placement` a second time with its kernel in plain Python, as on a machine without a compiler."""
+    """Import and return a separate copy of `holdfast.placement` that runs in pure Python, as on a
+    machine without a compiler.
+
+    The benchmark compares this copy with the compiled one. If ``with_xxhash`` is false, the copy cannot use
+    the xxhash package either.
+    """
     ours = {name: module for name, module in sys.modules.items() if name.startswith("holdfast.placement")}
     finder, log = _Plain(), logging.getLogger("holdfast.placement")
     sys.meta_path.insert(0, finder)
-    log.disabled = True  # it would warn that the compiled kernel is missing
+    log.disabled = True  # silence the warning that the compiled extension is missing
     try:
         for name in ours:
             del sys.modules[name]
@@ -52,7 +62,7 @@ def twin(*, with_xxhash: bool) -> Any:
             sys.modules["xxhash"] = None  # type: ignore[assignment]
         twin: Any = importlib.import_module("holdfast.placement")
         assert twin.kernel() == "python"
-        twin.HashRing()  # the warning is given once, and the log is disabled now
+        twin.HashRing()  # trigger the one-time warning about slow pure-Python code while the log is off
         return twin
     finally:
         for name in [name for name in sys.modules if name.startswith("holdfast.placement")]:
@@ -64,7 +74,11 @@ def twin(*, with_xxhash: bool) -> Any:
 
 
 def ours(nodes: int) -> dict[str, Get]:
-    """Return the functions with which holdfast looks up keys, and that of a minimal C extension."""
+    """Return holdfast's functions for finding a key's node in a ring of ``nodes`` nodes, keyed
+    by a label for the results.
+
+    Two baselines are included: a bare lookup written in C ("floor"), and ``len`` for the cost of a mere function call.
+    """
     names = node_names(nodes)
     ring = placement.HashRing(names, points=POINTS)
     return {

@@ -1,6 +1,7 @@
-"""Measure nanoseconds on a busy machine: CPU time of the thread, in short rounds in which all contenders take turns.
+"""Helpers for comparing the speed of very fast functions on a busy machine.
 
-Ratios are computed within each round, since other load then affects both sides alike.
+They measure the thread's CPU time in many short rounds. In each round, every function runs once. Two functions are
+compared only within a round, where other load on the machine slows both alike.
 """
 
 from __future__ import annotations
@@ -18,28 +19,32 @@ ROUND_NS = 3_000_000
 
 Made = TypeVar("Made")
 Batch = tuple[Callable[[], object], int]
-"""The function that one round calls, and the number of keys or changes that it handles."""
+"""A function to be timed, and the number of operations, such as key lookups, that one call of it performs."""
 
 
 class Times(dict[str, list[float]]):
-    """The nanoseconds per key of each compared function, with one number for each round.
+    """Benchmark timings: for each function's name, its nanoseconds per operation in every round.
 
-    Only numbers of the same round can be compared.
+    A round runs each function once. Compare only timings from the same round.
     """
 
     def least(self, name: str) -> float:
-        """Return the best time of a compared function."""
+        """Return the shortest time measured for the function ``name``, in nanoseconds per operation."""
         return min(self[name])
 
     def ratio(self, name: str, base: str) -> Ratio:
-        """Return how much longer one function takes than another one, computed within each round."""
+        """Divide the time of the function ``name`` by that of ``base`` in each benchmark round. Return the median and
+        quartiles of those ratios.
+        """
         ratios = sorted(one / other for one, other in zip(self[name], self[base], strict=True))
         low, _, high = statistics.quantiles(ratios, n=4) if len(ratios) > 1 else ratios * 3
         return Ratio(statistics.median(ratios), low, high)
 
 
 class Ratio(NamedTuple):
-    """The median ratio of all rounds, and the limits of the middle half."""
+    """How many times as long one function takes as another: the median and the lower and upper quartiles
+    over repeated measurements.
+    """
 
     median: float
     low: float
@@ -50,7 +55,11 @@ class Ratio(NamedTuple):
 
 
 def one_by_one(call: Callable[[str], object], keys: Sequence[str]) -> Batch:
-    """Return a function that calls ``call`` with one key at a time, for about the length of a round."""
+    """Return a function that loops over ``keys`` and calls ``call`` with each, together with the
+    number of calls that it makes.
+
+    That number is chosen to make the loop take about `ROUND_NS` nanoseconds. Keys are repeated if there are too few.
+    """
 
     def batch_of(count: int) -> Batch:
         chosen = list(islice(cycle(keys), count))
@@ -70,12 +79,14 @@ def one_by_one(call: Callable[[str], object], keys: Sequence[str]) -> Batch:
 
 
 def interleaved(batches: Mapping[str, Batch], *, rounds: int = ROUNDS) -> Times:
-    """Measure all compared functions in turns, after one call of each to warm up."""
+    """Time the functions in ``batches`` for ``rounds`` rounds, calling each once per round. Each is first
+    called once more to warm up.
+    """
     times = Times({name: [] for name in batches})
     for run, _ in batches.values():
         run()
     gc.collect()
-    gc.disable()  # a collection would count for the contender that runs at that moment
+    gc.disable()  # a garbage collection would add to the time of whichever function is running
     try:
         for _ in range(rounds):
             for name, (run, count) in batches.items():
@@ -88,7 +99,7 @@ def interleaved(batches: Mapping[str, Batch], *, rounds: int = ROUNDS) -> Times:
 
 
 def least_ms(call: Callable[[], object], rounds: int) -> float:
-    """Return the milliseconds of the fastest call."""
+    """Run ``call`` ``rounds`` times, and return the CPU time of the fastest run in milliseconds."""
     spent = []
     for _ in range(rounds):
         gc.collect()
@@ -110,12 +121,16 @@ def traced(make: Callable[[], Made]) -> tuple[Made, int]:
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[object]], *, words: int = 1) -> str:
-    """Return a Markdown table. The first ``words`` columns are aligned to the left, and the others to the right."""
+    """Return a Markdown table with the headings ``head``.
+
+    The keyword argument ``words`` is the number of leading text columns, which are left-aligned. The other
+    columns are right-aligned.
+    """
     rule = ["---"] * words + ["---:"] * (len(head) - words)
     lines = [[*head], rule, *[[str(cell) for cell in row] for row in rows]]
     return "\n".join(f"| {' | '.join(line)} |" for line in lines).replace("|  |", "| |") + "\n"
 
 
 def brief(value: float) -> str:
-    """Return a number with three significant digits."""
+    """Format ``value`` as text with three significant digits, or as a whole number if it is 100 or more."""
     return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"

@@ -10,7 +10,10 @@ from typing import Any, Self
 
 
 class Relay:
-    """Forwards connections to a local port, and counts how often a client sends after the server has answered."""
+    """A TCP proxy that counts the round trips between a client and the local server at ``port``.
+
+    A new round trip begins when the client sends its first data, or sends again after the server has answered.
+    """
 
     def __init__(self, port: int) -> None:
         self.trips = 0

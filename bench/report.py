@@ -15,7 +15,9 @@ COLUMNS = (
     "max ms", "Jain", "commands/hand-over", "CPU µs/hand-over", "server CPU µs/hand-over", "in commands µs/hand-over",
     "acquisitions/s",
 )  # fmt: skip
-"""The figures that a contest's table has after the hand-overs per second."""
+"""The columns of the results table for a contended lock, in order. They follow the column "hand-overs/s", which says
+how often the lock passed to another process.
+"""
 
 
 class Found(NamedTuple):
@@ -28,11 +30,14 @@ class Found(NamedTuple):
     trips: dict[str, float | None]
     contests: Contests
     server: Mapping[str, Figures] = MappingProxyType({})
-    """For each lock, how many microseconds of the server's time it costs to acquire and release it, by kind."""
+    """The microseconds that the server spends on one acquire and release, as ``server[library][measure]``.
+
+    The measure is the server's CPU time or, on Redis, also the time spent inside commands.
+    """
 
 
 class Spread(NamedTuple):
-    """The median of all rounds, with the smallest and the greatest value."""
+    """A summary of repeated measurements of one quantity: their median, minimum and maximum."""
 
     median: float
     least: float
@@ -50,12 +55,14 @@ def spread(values: Sequence[float]) -> Spread:
 
 
 def ratio(values: Sequence[float], base: Sequence[float]) -> Spread:
-    """Return the ratios of the values that were measured in the same round."""
+    """Divide each of ``values`` by the number at the same position in ``base``. Return the median, minimum
+    and maximum of those ratios.
+    """
     return spread([one / other if other else float("inf") for one, other in zip(values, base, strict=False)])
 
 
 def brief(value: float) -> str:
-    """Return a number with three significant digits."""
+    """Format ``value`` as text with about three significant digits, or as a whole number if it is 100 or more."""
     if value == float("inf"):
         return "∞"
     if value >= 100:
@@ -64,7 +71,7 @@ def brief(value: float) -> str:
 
 
 def section(found: Found) -> str:
-    """Return the part of the results page about one kind of server."""
+    """Format ``found``, the lock benchmark's results for one backend, as a section of the Markdown report."""
     parts = [f"## {found.engine.title}\n", f"{found.version}.\n", *_pairs(found)]
     for (processes, inside_s), rows in found.contests.items():
         if rows:

@@ -1,7 +1,7 @@
-"""The time that servers spend on requests: their processor time, and on Redis also the time inside its commands.
+"""Measure the time that a server spends on requests: its CPU time, and on Redis also the time executing commands.
 
-Redis executes one command at a time, so the time inside commands is what a lock takes from everybody else. The rest of
-the processor time is for reading requests, sending replies and waking up, which costs about the same for each request.
+Redis executes one command at a time, so all other clients must wait while a lock's command runs. The rest of the CPU
+time goes into reading requests, sending replies and waking up. That overhead is about the same for every request.
 """
 
 from __future__ import annotations
@@ -24,48 +24,57 @@ CommandTimes = Mapping[str, tuple[int, float]]
 
 
 class ServerTime(NamedTuple):
-    """The time that a server has used since its start."""
+    """A server's total CPU time since it started, and how long it has spent executing each command."""
 
     cpu_s: float
     commands: CommandTimes
 
 
 def processes_of(*servers: ServerProcess) -> list[int]:
-    """Return the ids of the main processes of servers that are running."""
+    """Return the process id of each server in ``servers``, skipping those that are not running."""
     return [server.process.pid for server in servers if server.process is not None]
 
 
 def at_start(url: str, command_times: Callable[[str], CommandTimes] | None) -> ServerTime:
-    """Return the time that the server at ``url`` has used before a measurement, with the time to answer this."""
+    """Read the CPU time and command statistics of the server at ``url``, at the start of a measurement.
+
+    The CPU time is read last, so the cost of fetching the statistics stays outside the measurement.
+    """
     commands = command_times(url) if command_times else {}
     return ServerTime(cpu_s(PROCESSES.get(url, ())), commands)
 
 
 def at_end(url: str, command_times: Callable[[str], CommandTimes] | None) -> ServerTime:
-    """Return the time that the server at ``url`` has used after a measurement, without the time to answer this."""
+    """Read the CPU time and command statistics of the server at ``url``, at the end of a measurement.
+
+    The CPU time is read first, so the cost of fetching the statistics stays outside the measurement.
+    """
     return ServerTime(cpu_s(PROCESSES.get(url, ())), command_times(url) if command_times else {})
 
 
 def cpu_s(processes: Iterable[int]) -> float:
-    """Return the processor time of these processes and their children in seconds, or 0 if the system is not Linux.
+    """Return the total CPU seconds used by ``processes`` and their children, or 0 if the system is not Linux.
 
-    Threads and children that have ended are included, since some locks open a connection for each acquisition.
+    Threads and children that have exited count too. Some locks open a new connection for every acquisition, and a
+    server may handle each connection in a short-lived thread or process.
     """
     total = 0.0
     for process in processes:
         with contextlib.suppress(OSError):
             fields = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
             ended_children_s = (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
-            total += time.clock_gettime(~process << 3 | 2) + ended_children_s  # the id of the process's CPU clock
+            # On Linux, `~process << 3 | 2` is the id of the clock that counts a process's CPU time.
+            total += time.clock_gettime(~process << 3 | 2) + ended_children_s
             total += cpu_s(map(int, Path(f"/proc/{process}/task/{process}/children").read_text().split()))
     return total
 
 
 def spent(before: ServerTime, after: ServerTime, sent: Counter[str], turns: int) -> dict[str, float]:
-    """Return the µs that a server has spent on each of ``turns`` acquisitions, by kind.
+    """Return a server's CPU time and command execution time per lock acquisition, in microseconds.
 
-    ``sent`` says how many of each command the clients send for one acquisition. Commands inside scripts are left out,
-    since the time of the script contains theirs.
+    ``before`` and ``after`` are readings of the server's counters, taken ``turns`` acquisitions apart. ``sent`` says
+    how often the clients send each command per acquisition. Commands that a script calls are not added, because the
+    script's time already includes them.
     """
     found = {}
     if after.cpu_s:

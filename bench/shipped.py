@@ -28,7 +28,10 @@ Number = float | list[float] | None
 
 
 def ship(name: str, page: str) -> None:
-    """Store the tables of a results page as data for `holdfast choose`, and update the documentation that shows it."""
+    """Save a benchmark's results as data for `holdfast choose`, and regenerate that command's documentation.
+
+    ``name`` is the benchmark's name, and ``page`` is its Markdown report.
+    """
     write(name, page, MEASURED)
     write_choosing()
 
@@ -43,7 +46,10 @@ def write_choosing() -> None:
 
 
 def write(name: str, page: str, folder: Path) -> None:
-    """Write the data of a results page with one table row in each line, so that changes are easy to read."""
+    """Convert the Markdown benchmark report ``page`` to JSON, and save it in ``folder`` as ``<name>.json``.
+
+    Each table row gets one line of the file, which keeps diffs readable.
+    """
     text = json.dumps(shipped(name, page), ensure_ascii=False, indent=1)
     text = re.sub(r"\[\s+([^\[\]{}]*?)\s+\]", lambda found: f"[{' '.join(found[1].split())}]", text)
     text = re.sub(r"\[\s+((?:[^\[\]{}]|\[[^\[\]{}]*\])*?)\s+\]", lambda found: f"[{' '.join(found[1].split())}]", text)
@@ -51,7 +57,10 @@ def write(name: str, page: str, folder: Path) -> None:
 
 
 def shipped(name: str, page: str) -> dict[str, Any]:
-    """Return the data of a results page: how, where and when it was measured, and its tables."""
+    """Convert the Markdown benchmark report ``page`` to the data that is shipped in the holdfast package.
+
+    The data has the report's tables, and the command, machine and date of the run.
+    """
     made_by = MADE_BY.search(page)
     if made_by is None:
         raise ValueError(f"{PAGES[name]} does not say how it was made, on which machine and when")
@@ -62,7 +71,10 @@ def shipped(name: str, page: str) -> dict[str, Any]:
 
 
 def tables(page: str) -> list[dict[str, Any]]:
-    """Return the tables of a results page, without aims and ratios, which follow from the others."""
+    """Parse the tables of measurements in the Markdown benchmark report ``page``.
+
+    Tables of performance targets and of ratios are skipped, because they are derived from the measurements.
+    """
     found: list[dict[str, Any]] = []
     section = title = ""
     for part in re.split(r"\n(?=#)|\n\n+", page):
@@ -76,9 +88,10 @@ def tables(page: str) -> list[dict[str, Any]]:
 
 
 def table(head: list[str], rows: list[list[str]]) -> dict[str, Any]:
-    """Return the rows of a table by their names.
+    """Convert a table's cells to a dict with its column headings and its rows of numbers.
 
-    In the table of waiting strategies, a name consists of the number of waiters and the strategy.
+    Each row is keyed by its first cell. If the first heading is "waiters", the key joins two cells: the number of
+    waiters and the waiting strategy.
     """
     words = 2 if head[0] == "waiters" else 1
     named = {", ".join(cell.strip("`") for cell in row[:words]): [*map(number, row[words:])] for row in rows}
@@ -86,7 +99,10 @@ def table(head: list[str], rows: list[list[str]]) -> dict[str, Any]:
 
 
 def number(cell: str) -> Number:
-    """Return the number in a table cell, or a list of numbers if it has a range; None if there is none."""
+    """Parse the number in a table cell, or return None if the cell does not start with a number.
+
+    A cell with a range gives a list. For example, "5 (4 … 7)" gives ``[5, 4, 7]``.
+    """
     matched = CELL.match(cell)
     if matched is None:
         return None

@@ -31,13 +31,14 @@ class StubSocket:
 
 
 class StubTransport:
-    """A transport of an event loop that delivers prepared replies in the loop's next iteration."""
+    """A fake asyncio transport. It answers each write with a canned Redis reply in the event loop's next iteration."""
 
     def __init__(self) -> None:
         self._next = itertools.cycle((ENTERED, LEFT)).__next__
         self._protocol: Any = asyncio.Protocol()
         self._call_soon = asyncio.get_running_loop().call_soon
-        self.transport = self  # the link uses this object as its stream writer, too
+        # This object also stands in for an `asyncio.StreamWriter`, which has a `transport` attribute.
+        self.transport = self
 
     def get_protocol(self) -> Any:
         return self._protocol
@@ -56,21 +57,21 @@ class StubTransport:
 
 
 class StubConnection:
-    """The part of a redis-py connection that the blocking link uses."""
+    """A fake redis-py connection, with just enough of the interface for holdfast's blocking client."""
 
     def connect(self) -> None:
         self._sock = StubSocket()
 
 
 class AsyncStubConnection:
-    """The part of a redis-py connection that the asyncio link uses."""
+    """A fake redis-py connection, with just enough of the interface for holdfast's asyncio client."""
 
     async def connect(self) -> None:
         self._writer = StubTransport()
 
 
 class StubEngine(RedisEngine):
-    """A Redis engine whose server is replaced by prepared replies."""
+    """A version of holdfast's Redis backend that needs no server. Its fake connections return canned replies."""
 
     def __init__(self) -> None:
         super().__init__("redis://localhost", "")

@@ -1,4 +1,4 @@
-"""Compare the results of `make bench` with the targets."""
+"""Check the results of `make bench` against holdfast's performance targets."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ BATCHED = "holdfast, sticky, 5 ms"
 HANDOVERS = "hand-overs/s"
 
 Values = Sequence[float] | None
-"""One number for each round, or None if nothing was measured."""
+"""The measured values of one metric, one per repetition of the benchmark, or None if it was not measured."""
 
 
 class Target(NamedTuple):
-    """An aim of the benchmark, and the measured result."""
+    """A performance target, together with the measured value and whether the target was met."""
 
     what: str
     aim: str
@@ -31,7 +31,9 @@ class Target(NamedTuple):
     holds: bool
 
     def cells(self) -> list[object]:
-        """Return this aim as a row of the table."""
+        """Return a row for the benchmark report: this performance target, the measured
+        value, and whether it was met.
+        """
         if self.reached is None:
             return [self.what, self.aim, "–", "**not measured**"]
         return [self.what, self.aim, self.reached, "holds" if self.holds else "**falls short**"]
@@ -54,7 +56,10 @@ def _spread(values: Values) -> Spread | None:
 
 
 def section(groups: Mapping[str, Iterable[Target]]) -> str:
-    """Return the part of the results page with a table for each group of aims, or nothing if there are no aims."""
+    """Return the "Targets" section of the benchmark report, with one table for each group of performance targets.
+
+    Return an empty string if there are no targets.
+    """
     rows = {title: [one.cells() for one in group] for title, group in groups.items()}
     head = ["", "aim", "reached", ""]
     parts = [f"### {title}\n\n{table(head, cells, words=4)}" for title, cells in rows.items() if cells]
@@ -62,13 +67,16 @@ def section(groups: Mapping[str, Iterable[Target]]) -> str:
 
 
 def of_locks(found: Found) -> Iterator[Target]:
-    """Yield the aims for the locks on one kind of server."""
+    """Check one backend's lock benchmark results, ``found``, and yield each performance target with its outcome."""
     if found.engine.name in _OF_ENGINE:
         yield from _OF_ENGINE[found.engine.name](found)
 
 
 def of_elections(found: Elections) -> Iterator[Target]:
-    """Yield the aims for the time in which a Kubernetes cluster has no leader."""
+    """Yield the performance targets for leader election on Kubernetes, each with its outcome.
+
+    ``found`` has the measured times until a new leader took over, after the old one was killed or resigned.
+    """
     killed = [found.get((name, KILLED)) for name in ("holdfast", "client-go")]
     medians = [[statistics.median(one)] if one else None for one in killed]
     yield _at_most("the next leader after a kill", 1, " × client-go", _ratio(*medians))
@@ -77,13 +85,21 @@ def of_elections(found: Elections) -> Iterator[Target]:
 
 
 def of_renewal(costs: Costs) -> Target:
-    """Return the aim for the time in which Redis renews a lease."""
+    """Check the performance target for lease renewals on Redis against the measurements in ``costs``.
+
+    holdfast's renewal script may take at most twice as long as a minimal hand-written one.
+    """
     by_hand, ours = costs[RENEWAL][IN_SCRIPTS]
     return _at_most("a renewal: time in commands", 2, " × a `PEXPIRE` script", _ratio(ours, by_hand))
 
 
 def of_server(title: str, costs: Costs) -> Target:
-    """Return the aim for what operations cost one kind of server, judged by the operation with the highest ratio."""
+    """Check the performance target for server load: holdfast may cost at most `LIMIT` times as
+    much as hand-written code.
+
+    ``costs`` has the measurements for the server named ``title``. The result reports the operation for
+    which holdfast compares worst.
+    """
     ratios = {
         f"{title}: {operation}, {kind}": ratio(ours, by_hand)
         for operation, kinds in costs.items()
@@ -100,7 +116,12 @@ def _free_lock(found: Found, limit: float, peer: str, name: str = "holdfast") ->
 
 
 def _column(found: Found, inside_s: float, figure: str) -> Figures:
-    """Return one figure of the contest among `MANY` processes, for each lock."""
+    """Return each lock library's values of the metric ``figure``, such as "p99 ms", from the
+    benchmark results ``found``.
+
+    The values come from the runs in which `MANY` processes competed for a lock, holding it for
+    ``inside_s`` seconds at a time.
+    """
     return {name: row[figure] for name, row in found.contests.get((MANY, inside_s), {}).items() if figure in row}
 
 
@@ -110,7 +131,10 @@ def _beside(found: Found, inside_s: float, figure: str, peer: str) -> Spread | N
 
 
 def _highest(figures: Figures, names: Iterable[str]) -> str:
-    """Return which of these locks has the highest median."""
+    """Return the lock library in ``names`` whose measurements in ``figures`` have the highest median.
+
+    If none of them was measured, return a placeholder for the report.
+    """
     measured = [name for name in names if name in figures]
     return max(measured, key=lambda name: statistics.median(figures[name]), default="the best other lock")
 
@@ -145,7 +169,7 @@ def _redis_contest(found: Found, inside_s: float) -> Iterator[Target]:
     for figure, limit in (("in commands µs/hand-over", 1), ("CPU µs/hand-over", 0.8), ("p99 ms", 0.4)):
         yield _at_most(f"the same: {figure}", limit, f" × {QUEUES}", _beside(found, inside_s, figure, QUEUES))
     yield _at_least("the same: Jain", 0.99, "", _spread(_column(found, inside_s, "Jain").get("holdfast")))
-    # A lock that begins to be wanted by others costs one more command, once.
+    # Acquiring and releasing take two commands. The extra 0.05 allows for one more when a lock first becomes contended.
     commands = _column(found, inside_s, "commands/acquisition").get("holdfast")
     yield _at_most("the same: commands/acquisition", 2.05, "", _spread(commands))
 

@@ -27,7 +27,7 @@ from holdfast.model import ADMITTED, Signal
 from holdfast.numbers import percentile
 
 ASLEEP_S = 0.004
-"""After this time the waiter sleeps in the kernel."""
+"""Seconds to pause after telling the other process to wait for a lock or pipe. By then it is assumed to be blocked."""
 
 APIS = ("threads", "asyncio")
 PIPES = ("pipe", "pipe, asyncio")
@@ -39,7 +39,10 @@ def now() -> float:
 
 
 class Api:
-    """A lock of the blocking or the asyncio API, used by plain calls."""
+    """A synchronous wrapper around a holdfast lock, so that one benchmark can drive both of holdfast's APIs.
+
+    ``kind`` selects the API: "threads" or "asyncio".
+    """
 
     def __init__(self, kind: str, url: str) -> None:
         self._runner = asyncio.Runner() if kind == "asyncio" else None
@@ -68,7 +71,10 @@ class Api:
 
 
 def waiter(control: Connection, pipe: int, url: str) -> None:
-    """Run the process that waits for locks and pipes as it is told, and reports when it woke up."""
+    """Run the benchmark's child process, which blocks on a lock or a pipe and reports when it wakes up.
+
+    The parent process sends its commands over ``control``.
+    """
     apis = {kind: Api(kind, url) for kind in APIS}
     with asyncio.Runner() as runner:
         serve(control, pipe, apis, runner)
@@ -77,7 +83,11 @@ def waiter(control: Connection, pipe: int, url: str) -> None:
 
 
 def serve(control: Connection, pipe: int, apis: dict[str, Api], runner: asyncio.Runner) -> None:
-    """Wait for locks and pipes as the other process tells, until it sends an empty command."""
+    """Execute the parent process's commands from ``control``, until an empty one arrives.
+
+    Each command says what to block on: acquiring a lock, or reading a byte from ``pipe``. The reply is the time at
+    which this process woke up.
+    """
     while order := control.recv():
         control.send("about to wait")
         if order == "pipe":
@@ -92,7 +102,7 @@ def serve(control: Connection, pipe: int, apis: dict[str, Api], runner: asyncio.
 
 
 async def read_on_loop(pipe: int) -> float:
-    """Wait for a byte on an event loop, and return the time at which the task woke up."""
+    """Read one byte from the file descriptor ``pipe`` using asyncio, and return the time at which the task woke up."""
     loop = asyncio.get_running_loop()
     came = loop.create_future()
     loop.add_reader(pipe, lambda: came.set_result(os.read(pipe, 1)))
@@ -103,10 +113,10 @@ async def read_on_loop(pipe: int) -> float:
 
 
 def apart(*pids: int | None) -> None:
-    """Let each process run on a processor core of its own.
+    """Pin each process in ``pids`` to a different CPU core, as far as there are enough cores.
 
-    On a shared core the waiting process could run only after the other one sleeps, and the measurement would include
-    that.
+    On a shared core, a lock's waiter could not run until the releasing process sleeps. That delay
+    would distort the measurement.
     """
     if hasattr(os, "sched_setaffinity"):
         for pid, core in zip(pids, itertools.cycle(sorted(os.sched_getaffinity(0)))):
@@ -114,7 +124,10 @@ def apart(*pids: int | None) -> None:
 
 
 class Sent:
-    """Records when this process last began to notify another one that it has the lock."""
+    """Records when this process last started to send a "lock granted" notification to a waiting process.
+
+    Creating an instance patches `SignalSocket.send`, which then stores the time in ``at``.
+    """
 
     def __init__(self) -> None:
         self.at: float | None = None
@@ -129,7 +142,10 @@ class Sent:
 
 
 def measure(rounds: int, per_round: int) -> dict[str, list[list[float]]]:
-    """Return the microseconds of each measurement, by round."""
+    """Measure how many microseconds a waiting process takes to wake up, for SQLite locks and for a plain pipe.
+
+    The result maps each scenario's name to ``rounds`` lists of samples. Each list has up to ``per_round`` samples.
+    """
     found: dict[str, list[list[float]]] = {name: [] for name in PIPES}
     for kind in APIS:
         found[f"wake-up, {kind}"], found[f"hand-over, {kind}"] = [], []
@@ -161,7 +177,8 @@ def measure(rounds: int, per_round: int) -> dict[str, list[list[float]]]:
             sent.at, started = None, now()
             apis[kind].release(lease)
             awake_at = control.recv()
-            if sent.at is not None:  # otherwise the other process did not wait yet
+            if sent.at is not None:
+                # If no notification was sent, the other process was not waiting yet, so discard the sample.
                 times[f"wake-up, {kind}"].append(awake_at - sent.at)
                 times[f"hand-over, {kind}"].append(awake_at - started)
 
@@ -182,7 +199,10 @@ def measure(rounds: int, per_round: int) -> dict[str, list[list[float]]]:
 
 
 def table(found: dict[str, list[list[float]]]) -> str:
-    """Return a table with the median, the 99th percentile, and the ratio to the pipe within each round."""
+    """Return a Markdown table of the median and p99 wake-up latency for each scenario in ``found``.
+
+    The table also compares each median with a baseline from the same round: waking a process by writing to a pipe.
+    """
     lines = ["| | p50 µs | p99 µs | p50 × the pipe's | least … most |", "| --- | ---: | ---: | ---: | ---: |"]
     base = [percentile(values, 0.5) for values in found["pipe"]]
     for name, each in found.items():
@@ -196,7 +216,10 @@ def table(found: dict[str, list[list[float]]]) -> str:
 
 
 def waiting_cpu(kind: str, control: Connection, url: str, seconds: float) -> None:
-    """Measure the share of a core that a process uses while it waits for a lock."""
+    """Measure the fraction of a CPU core that this process uses while it waits ``seconds`` seconds for a busy lock.
+
+    ``kind`` selects the API: "threads" or "asyncio". The process sends the result over ``control``, and then exits.
+    """
     api = Api(kind, url)
     threading.Thread(target=api.acquire, daemon=True).start()
     time.sleep(1.0)
@@ -207,7 +230,10 @@ def waiting_cpu(kind: str, control: Connection, url: str, seconds: float) -> Non
 
 
 def cpu_table(seconds: float) -> str:
-    """Return a table of the CPU share that waiting takes."""
+    """Return a table of how much CPU a process uses while it waits for a lock that another process holds.
+
+    The blocking API and the asyncio API are each measured for ``seconds`` seconds.
+    """
     lines = ["| waits for a lock that another process keeps | % of a core |", "| --- | ---: |"]
     context = multiprocessing.get_context("spawn")
     with tempfile.TemporaryDirectory() as folder, holdfast.connect(f"sqlite://{folder}/wakeup.db") as holder:

@@ -1,6 +1,10 @@
-"""The measurements of `make bench`: acquire and release of a free lock, and one lock for which many processes compete.
+"""The two lock benchmarks of `make bench`.
 
-All libraries take turns in each round, so that other load on the machine affects all of them.
+One times acquiring and releasing an uncontended lock. In the other, called a contest, many
+processes compete for one lock.
+
+Each benchmark is repeated in several rounds. Every round runs all libraries in turn, so other load on the
+machine affects them equally.
 """
 
 from __future__ import annotations
@@ -26,35 +30,48 @@ from .peers.java import WARM_UP, WARM_UP_S, JavaTeam
 from .relay import Relay
 
 MANY = 32
-"""The number of processes for which there are aims."""
+"""The performance targets for a contended lock apply to runs with this many competing processes."""
 
 
 class Effort(NamedTuple):
-    """How long the measurements take, and how often they are repeated."""
+    """Settings for how long the lock benchmarks run, and how often they are repeated."""
 
     pair_rounds: int = 15
     pairs: int = 100
-    """The least number of pairs in a round."""
+    """The minimum number of times that an uncontended lock is acquired and released in each benchmark round."""
     rounds: int = 3
-    """The number of rounds of contests."""
+    """How many times to repeat the benchmark in which processes compete for one lock."""
     seconds: float = 1.5
-    """The length of one contest."""
+    """How many seconds the processes compete for a lock in each run."""
     counting_s: float = 0.4
-    """The length of a contest in which commands are counted, on engines where counting disturbs the measurement."""
+    """The duration in seconds of an extra run that counts the commands sent while processes compete for a lock.
+
+    The extra run is needed only on backends where counting slows down the server.
+    """
     contests: tuple[tuple[int, float], ...] = ((8, 0.001), (MANY, 0.0))
-    """For each contest, the number of processes and the seconds for which they hold the lock."""
+    """The lock contention scenarios to run, as pairs of (competing processes, seconds that
+    each acquisition is held).
+    """
     queue_contests: tuple[tuple[int, float], ...] = ((MANY, 0.001),)
-    """More contests, for the fair locks on engines that compare queues."""
+    """Extra contention scenarios for fair locks only, as pairs of (processes, seconds that each acquisition is held).
+
+    They run only on backends that set ``compares_queues``.
+    """
     kills: int = 5
-    """How often a leader is ended."""
+    """How many times the Kubernetes election benchmark kills the leader, and how many times
+    it makes the leader resign.
+    """
 
 
 SLICES = 10
-"""A round's pairs are measured in this number of parts, between which the libraries take turns."""
+"""Each round of the uncontended lock benchmark is split into this many batches. The libraries take turns per batch."""
 SLICE_S = 0.004
-"""The shortest length of a part. The first pairs of each part are slower, since the caches are full of other data."""
+"""The minimum duration in seconds of one timed batch of acquire and release calls.
+
+A batch must not be too short, because its first calls run slower while the CPU caches are cold.
+"""
 FIRST_WAIT_S = 0.1
-"""The length of a contest that is not measured, in which every process has to wait."""
+"""The duration in seconds of an unmeasured warm-up run, which makes every competing process wait for the lock."""
 
 QUICK = Effort(pair_rounds=5, pairs=30, rounds=1, seconds=0.5, counting_s=0.2, kills=1)
 
@@ -62,11 +79,17 @@ Say = Callable[[str], object]
 Urls = Mapping[str, str]
 """The URLs of the running servers, by engine."""
 Figures = dict[str, list[float]]
-"""For each figure, one number for each round. Numbers of one round can be compared."""
+"""Benchmark results: maps the name of a metric or library to its values, one per repetition of the benchmark.
+
+Values at the same index were measured at about the same time, so they can be compared with each other.
+"""
 
 
 def available(of: Engine, urls: Urls, leave_out: Say) -> list[Peer]:
-    """Return the libraries that are installed and whose locks work. The others are reported by ``leave_out``."""
+    """Return the lock libraries for the backend ``of`` that are installed and working.
+
+    For each library that is skipped, call ``leave_out`` with a message that says why.
+    """
     found = []
     for peer in of.peers:
         try:
@@ -84,13 +107,16 @@ def available(of: Engine, urls: Urls, leave_out: Say) -> list[Peer]:
     return found
 
 
-# -- a free lock
+# -- benchmark: acquiring and releasing an uncontended lock
 
 
 def pairs(of: Engine, url: str, peers: list[Peer], effort: Effort) -> tuple[Figures, dict[str, Figures]]:
-    """Return how many microseconds each library takes to acquire and release a lock, as the median of each round.
+    """Time how long each library in ``peers`` takes to acquire and release an uncontended lock.
 
-    The second result has for each library how many microseconds of the server's time that costs, by kind.
+    ``of`` is the backend, and ``effort`` sets the number of rounds and repetitions.
+
+    Return two dicts, both keyed by library. The first has the latency seen by the client. The second has the server's
+    time for each metric, such as CPU time. All results are lists with one median per round, in microseconds.
     """
     found: Figures = {peer.name: [] for peer in peers}
     sent = {peer.name: commands(of, url, peer) for peer in peers}
@@ -102,7 +128,8 @@ def pairs(of: Engine, url: str, peers: list[Peer], effort: Effort) -> tuple[Figu
         for _ in range(effort.pair_rounds):
             times = defaultdict[str, list[float]](list)
             spent = defaultdict[str, list[dict[str, float]]](list)
-            for _ in range(SLICES):  # so that changes of the system's load affect all libraries
+            # Switch between the libraries often, so that changes in system load affect them equally.
+            for _ in range(SLICES):
                 for name, timer in timers.items():
                     before = server_time.at_start(url, of.command_times)
                     times[name] += timer(counts[name])
@@ -128,7 +155,11 @@ def commands(of: Engine, url: str, peer: Peer, count: int = 20) -> Counter[str]:
 
 @contextlib.contextmanager
 def _timer(peer: Peer, url: str) -> Iterator[Callable[[int], list[float]]]:
-    """Yield a function that acquires and releases a lock a number of times, and returns the seconds of each."""
+    """Yield a function that times the lock of the library ``peer``.
+
+    Given a count, the function acquires and releases the lock that many times. It returns a list
+    of the durations in seconds.
+    """
     if peer.api == "java":
         with JavaTeam(peer, url, jvms=1) as team:
             team.pair_times(WARM_UP)
@@ -179,9 +210,10 @@ async def _times_on_loop(lock: Any, count: int) -> list[float]:
 
 
 def round_trips(url: str, peer: Peer, count: int = 20) -> float | None:
-    """Return how many round trips it takes to acquire and release a lock.
+    """Return how many network round trips the library ``peer`` needs to acquire and release a lock.
 
-    The result is None if there is more than one server.
+    The result is the mean of ``count`` repetitions. A proxy in front of one server does the counting, so the result is
+    None unless ``url`` names exactly one host.
     """
     where = urlsplit(url)
     if not where.hostname or "," in where.netloc:
@@ -194,11 +226,14 @@ def round_trips(url: str, peer: Peer, count: int = 20) -> float | None:
         return (relay.trips - before) / count
 
 
-# -- one lock that many want
+# -- benchmark: many processes competing for one lock
 
 
 class Contender:
-    """The lock of another library in a worker process of `holdfast.lab.bench`. Its arguments can be pickled."""
+    """Wraps any benchmarked library's lock as a context manager for the worker processes of `holdfast.lab.bench`.
+
+    The constructor takes only strings, so its arguments can be pickled and sent to a worker.
+    """
 
     calls = 0
 
@@ -217,22 +252,27 @@ class Contender:
 
 
 Contests = dict[tuple[int, float], dict[str, Figures]]
-"""The figures of each library, by the number of processes and the seconds for which they hold the lock."""
+"""Results of the lock contention benchmark, indexed as ``results[processes, hold_seconds][library][metric]``."""
 
 
 def contests(of: Engine, urls: Urls, peers: list[Peer], effort: Effort, say: Say, leave_out: Say) -> Contests:
-    """Let processes compete for each library's lock. A library that fails is left out of later rounds."""
+    """Benchmark each lock library in ``peers`` on the backend ``of``, with many processes competing for one lock.
+
+    ``urls`` has the running servers, and ``effort`` sets the scenarios and the number of rounds. ``say`` receives
+    progress messages. If a library fails, ``leave_out`` receives the error message, and later rounds skip that library.
+    """
     if not peers:
         return {}
     effort = effort._replace(seconds=effort.seconds * of.stretch)
     of_fair = (*effort.contests, *(effort.queue_contests if of.compares_queues else ()))
     found: Contests = {one: defaultdict(lambda: defaultdict(list)) for one in of_fair}
-    # For each library and contest, how many commands of each name it takes for a hand-over.
+    # For each library and scenario, how often each server command is sent when the lock passes to another process.
     sent = defaultdict[tuple[object, ...], Counter[str]](Counter)
     with Teams(of, tuple(sorted({size for size, _ in found}))) as teams:
         for number in range(effort.rounds):
             first = number % len(peers) if peers else 0
-            # The order changes, since a library may profit from the one before it.
+            # Rotate the order of the libraries in each round, because a library's results may depend
+            # on which one ran before it.
             for peer in peers[first:] + peers[:first]:
                 home = engine(peer.at) if peer.at else of
                 url = urls[home.name]
@@ -252,11 +292,17 @@ def contests(of: Engine, urls: Urls, peers: list[Peer], effort: Effort, say: Say
 
 
 Measure = Callable[[float, float], Contest]
-"""Runs a contest, given its length and the time for which the lock is held."""
+"""A function that makes processes compete for a lock, and returns the results.
+
+Its arguments are the duration of the run, and how long each acquisition holds the lock, both in seconds.
+"""
 
 
 class Teams:
-    """The worker processes that compete for locks. Those in Python are shared, and each library in Java has its own."""
+    """The pools of worker processes that compete for locks in the benchmark.
+
+    All Python libraries share one pool. Each Java library gets a separate pool.
+    """
 
     def __init__(self, of: Engine, sizes: tuple[int, ...]) -> None:
         self._of, self._sizes = of, sizes
@@ -273,12 +319,18 @@ class Teams:
         self._stack.close()
 
     def renew(self) -> None:
-        """Replace the worker processes in Python after one has failed."""
+        """Restart the whole pool of workers that runs the Python lock libraries. Call this
+        after a benchmark run fails.
+        """
         self._team.close()
         self._team = self._stack.enter_context(Team(max(self._sizes)))
 
     def crews(self, peer: Peer, url: str) -> Iterator[tuple[int, Measure]]:
-        """Yield for each number of processes a function that lets them compete for a library's lock."""
+        """Prepare worker processes to compete for the lock of the library ``peer``.
+
+        Yield ``(size, run)`` for each group size that was given to the constructor. Calling ``run`` benchmarks the
+        lock with that many processes.
+        """
         if peer.api == "java":
             java = self._java.get(peer.name) or self._warm(peer, url)
             for size in self._sizes:
@@ -286,7 +338,9 @@ class Teams:
             return
         for size in self._sizes:
             with self._team.contenders(size, functools.partial(Contender, self._of.name, peer.name, url)) as crew:
-                if peer.fair:  # some of these open a connection when they wait for the first time
+                if peer.fair:
+                    # Some fair locks open a connection the first time they wait. A warm-up run keeps
+                    # that out of the measurement.
                     crew.contest(FIRST_WAIT_S, 0.001)
                 yield size, crew.contest
 
@@ -299,10 +353,15 @@ class Teams:
 def _measured(
     of: Engine, url: str, contest: Measure, effort: Effort, inside_s: float, sent: Counter[str], *, counts: bool
 ) -> dict[str, float]:
-    """Let processes compete for a lock once, and return the results.
+    """Call ``contest`` to make processes compete for a lock, and return metrics such as throughput and waiting time.
 
-    With ``counts``, commands are counted in a separate run if necessary. ``sent`` keeps how many of each name were sent
-    for a hand-over.
+    Each acquisition holds the lock for ``inside_s`` seconds.
+
+    Commands to the server are counted too, if the backend ``of`` supports it. Where counting slows down the server, it
+    takes a separate run, which is made only with ``counts=True``.
+
+    ``sent`` is updated with how often each command was sent per change of lock holder. Calls that do not
+    count reuse those numbers.
     """
     before = server_time.at_start(url, of.command_times)
     if of.counter is None or of.disturbs:

@@ -1,14 +1,24 @@
-"""Run holdfast's protocols in virtual time, with faults chosen by a seed: ``python -m simulator``.
+"""A simulator that tests holdfast's locks and other protocols under random faults. Run it with ``python -m simulator``.
 
-A seed stands for a ``plan``, which ``simulation`` carries out. All parts of a run share an ``environment``: a
-``scheduler`` with virtual time, ``clocks``, and the ``network``. Each ``host`` has one client on a simulated
-``runtime``. The ``nemesis`` injects faults, and an ``evictor`` removes claims; ``evicted`` knows what that explains.
+Each run uses virtual time. Its settings and faults are generated from a random seed, so the same seed repeats the run.
 
-The hosts are connected to one of the ``backends``: a ``server`` with the memory engine, or the real engine of a
-``quorum`` over simulated nodes (``quorum_server``, ``node``, ``node_cells``). A store has nodes and clients of its own
-(``store_nodes``, ``store_server``, ``store_client``). A ``workload`` says what the hosts do and what must hold. There
-is a file for each kind of workload, and ``protocols`` lists them.
+The modules that set up and execute a run:
 
-``peace`` is a checker for runs without faults. ``runner`` runs many seeds, ``shrink`` reduces a failing plan, and
-``story`` describes a run for human readers.
+* ``plan`` generates the settings and faults from the seed, and ``simulation`` executes the run.
+* ``environment`` holds what all parts of a run share: the ``scheduler``, the ``clocks`` and the ``network``.
+* ``host`` simulates a machine with one holdfast client. ``runtime`` gives that client its time and tasks.
+* ``workload`` defines what clients do and what is checked. Each kind of workload has a file, listed in ``protocols``.
+* ``nemesis`` injects faults. ``evictor`` removes holders and waiters from locks by force.
+
+The modules that simulate servers:
+
+* ``backends`` defines the kinds of servers that clients can connect to.
+* ``server`` simulates a single server that keeps its locks in memory.
+* ``quorum`` connects the real client code to simulated Redis servers (``quorum_server``, ``node``, ``node_cells``).
+* ``store_nodes``, ``store_server`` and ``store_client`` simulate the replicated key-value store.
+
+The modules that check and report results:
+
+* ``evicted`` checks runs in which clients were removed from locks by force, and ``peace`` checks runs without faults.
+* ``runner`` executes many runs. ``shrink`` simplifies a failing run, and ``story`` describes a run for human readers.
 """

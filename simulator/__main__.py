@@ -21,7 +21,10 @@ INTERRUPTED = 130
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Simulate the seeds that the command line names. Return 1 if one failed, and 130 after Ctrl-C."""
+    """Run one simulation for each protocol and random seed chosen on the command line.
+
+    Return the exit code: 1 if a simulation failed, 130 after Ctrl-C, and otherwise 0.
+    """
     options = _parse(argv)
     seeds: range = options.seeds
     protocols: Sequence[str] = options.protocol or PROTOCOLS
@@ -48,7 +51,10 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _repeat(protocol: str, seed: int) -> int:
-    """Simulate one seed and describe the run. If it fails, leave out the faults that do not matter first."""
+    """Run one simulation with the random seed ``seed``, and print what happened. Return 1 if it failed, otherwise 0.
+
+    A failing run is simplified before it is printed: faults that are not needed to reproduce the failure are removed.
+    """
     plan = plan_of(protocol, seed)
     outcome = run(plan)
     if outcome.ok:
@@ -74,7 +80,10 @@ def _summary(tally: Tally) -> str:
 
 
 class _Progress:
-    """Shows on stderr how many seeds are done: on a terminal in one line, and otherwise every few seconds."""
+    """Prints to stderr how many simulation runs have finished.
+
+    On a terminal, one line is updated in place. Otherwise a new line is printed every few seconds.
+    """
 
     def __init__(self, total: int) -> None:
         self.total = total
@@ -129,7 +138,10 @@ def _seeds(text: str) -> range:
 
 
 def _to_append_to(text: str) -> Path:
-    """Return the path of a file, and check that it can be written before the long run begins."""
+    """Convert the command-line argument ``text`` to a path, and check that the file can be opened for appending.
+
+    A bad path is then reported at once, not after all simulations have run.
+    """
     try:
         Path(text).open("a").close()
     except OSError as trouble:

@@ -1,6 +1,6 @@
-"""The engines that simulated hosts use, and the faults of their servers.
+"""The kinds of simulated servers that clients can use for their locks, and the code that injects faults into them.
 
-An engine has one server, or the nodes of a quorum.
+A backend is either a single server, or several servers that grant locks by majority vote.
 """
 
 from __future__ import annotations
@@ -23,11 +23,13 @@ from .scheduler import Process
 from .server import MemoryLink, MemoryServer
 
 ClaimStatus = tuple[str, str, int]
-"""The address of a turnstile, the id of a claim in it, and the claim's token."""
+"""A client that holds a lock or waits for it, as a tuple: the lock's address, the request's
+id, and the fencing token.
+"""
 
 
 class Server(Protocol):
-    """A simulated server, as far as faults are concerned."""
+    """The interface that a simulated server must have so that faults can be injected into it."""
 
     clock: Clock
     process: Process | None
@@ -39,30 +41,34 @@ class Server(Protocol):
 class Backend:
     """The simulated servers of one lock service.
 
-    ``faults`` can happen to them in every run, and ``wild_faults`` only in runs that break the rules on which leases
-    rely.
+    ``faults`` lists the kinds of server faults that any run may inject. ``wild_faults`` lists those that make leases
+    unsafe, such as a clock that jumps forward. Only some runs inject those.
     """
 
     name: ClassVar[str]
     nodes: ClassVar[tuple[int, ...]] = (1,)
-    """The possible numbers of servers."""
+    """The cluster sizes that this backend can be simulated with. Each run picks one at random."""
     most_rounds: ClassVar[int] = 3
     ttls_s: ClassVar[tuple[float, ...]] = (0.3, 1.0, 1.0, 3.0, 10.0)
     one_connection: ClassVar[bool]
-    """Whether a client has one connection to each server.
+    """True if a client uses a single connection to each server, so that its messages arrive in order.
 
-    Otherwise it has a pool, and messages can overtake each other.
+    False if it uses a connection pool, so that they may arrive out of order.
     """
     faults: ClassVar[tuple[str, ...]]
     wild_faults: ClassVar[tuple[str, ...]]
     leases: ClassVar[bool] = True
-    """Whether the backend has claims that can be evicted."""
+    """Whether this backend grants leases. If so, a simulated fault may remove a lock's holder or waiters by force."""
 
     def __init__(self, environment: Environment, engine: type[MemoryEngine]) -> None:
         raise NotImplementedError
 
     def link(self, host: int, clock: Clock, random: Random, process: Process, inbox: str) -> Any:
-        """Return new connections to the servers for a simulated client process."""
+        """Return a new object through which a simulated client process talks to the servers.
+
+        ``host`` is the index of the client's machine. ``clock`` and ``random`` are that machine's clock and random
+        generator. ``inbox`` is the name under which ``process`` receives notifications.
+        """
         raise NotImplementedError
 
     def engine(self) -> Any:
@@ -77,7 +83,10 @@ class Backend:
         raise NotImplementedError
 
     def status(self) -> Iterator[ClaimStatus]:
-        """Yield the locks that are held or waited for, by the servers' own clocks."""
+        """Yield the lock address, request id and fencing token of each client that holds a lock or waits for one.
+
+        Requests that have expired according to the server's clock are left out.
+        """
         raise NotImplementedError
 
     def turnstiles(self) -> list[Turnstile]:
@@ -133,7 +142,7 @@ class Memory(Backend):
 
 
 class Quorum(Backend):
-    """Several independent simulated servers, of which a majority grants a lock.
+    """Several independent simulated servers. A client holds a lock once a majority of them has granted it.
 
     The fault ``wipe`` restarts a server with an empty disk. Only a minority of the servers is ever wiped.
     """
@@ -142,7 +151,8 @@ class Quorum(Backend):
     one_connection = True
     nodes = (3, 3, 3, 5)
     most_rounds = 2
-    ttls_s = (0.3, 0.5, 1.0)  # waiters check every quarter of a second, so long leases would only cost time
+    # Waiting clients poll four times a second. Longer leases would only add more polls, and slow down the simulation.
+    ttls_s = (0.3, 0.5, 1.0)
     faults = ("halt", "bounce", "wipe", "hang up")
     wild_faults = ("server drift", "server leap")
 
@@ -173,7 +183,7 @@ class Quorum(Backend):
                 return broken(self._environment, node, fault)
 
     def status(self) -> Iterator[ClaimStatus]:
-        """Yield the locks that a majority of the servers has granted."""
+        """Yield the address, holder id and fencing token of each lock that is now held on a majority of the servers."""
         found = Counter((key, id) for node in self._servers for key, id, _ in node.status())
         tokens = {(key, id): token for node in self._servers for key, id, token in node.status()}
         for (key, id), count in found.items():
@@ -185,7 +195,10 @@ class Quorum(Backend):
 
 
 def broken(environment: Environment, server: Server, fault: Fault) -> Callable[[], object] | None:
-    """Inject a fault that all kinds of simulated servers can have, and return the function that heals it."""
+    """Inject a generic fault into a simulated server: a pause, dropped connections, a clock jump or clock drift.
+
+    Return a function that ends the fault, or None if the fault does not apply.
+    """
     process, clock = server.process, server.clock
     match fault.kind:
         case "halt" if process is not None and process.backlog is None:
@@ -204,4 +217,4 @@ def broken(environment: Environment, server: Server, fault: Fault) -> Callable[[
 
 
 def nothing() -> None:
-    """Do nothing. This heals faults that are over at once."""
+    """Do nothing. This serves as the undo function for a fault that needs no undoing, such as a dropped connection."""

@@ -1,4 +1,7 @@
-"""Workloads with cells, which are also written under leases and openings that are over."""
+"""Simulated workloads in which clients read and write a stored value that is protected by a lock.
+
+Clients also try to write after they have lost the right to do so, for example after their lease has expired.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ class Cells(Workload):
 
     protocol = "cells"
     versions: ClassVar[bool] = True
-    """Whether the version in a read's answer can be checked."""
+    """Whether reads record the stored value's version number, so that the linearizability check verifies it too."""
 
     async def round(self, host: Host) -> bool:
         plan, random = host.plan, host.random.random
@@ -36,7 +39,7 @@ class Cells(Workload):
         held = await acquire_lease(host, leases.new_claim_state(host.session, spec), QUEUE, None)
         if held is None:
             return False
-        # One permission to write is used for one write at a time, so each task keeps its own ones.
+        # A handle from open_cell() supports only one write at a time, so each task keeps its own list of handles.
         openings: list[OpenedCell] = host.runtime.local_values().setdefault("openings", [])
         for _ in range(1 + int(random() * 2)):
             if (opening := await open_cell(host, held.key, held)) is not None:
@@ -51,16 +54,17 @@ class Cells(Workload):
 
 
 class DocumentCells(Cells):
-    """The simulated workload `Cells` on a store that keeps each cell as a document."""
+    """A simulated workload in which clients write a lock-protected value that is kept in a document database."""
 
     protocol = "document-cells"
     backend = Documents
 
 
 class QuorumCells(Cells):
-    """The simulated workload `Cells` on several independent servers.
+    """A simulated workload in which clients write a lock-protected value that is replicated on several servers.
 
-    There, a new holder excludes earlier ones before it has chosen the latest value, and a read may come in between.
+    A new lock holder takes over the value in two steps. It first blocks writes by earlier holders, and then picks the
+    newest copy. A read can happen between these steps, so the version numbers that reads return are not checked.
     """
 
     protocol = "quorum-cells"
@@ -73,7 +77,10 @@ class QuorumCells(Cells):
 
 
 async def read_cell(host: Host, cell: str, versions: bool) -> None:
-    """Read a stored value without holding its lock, and record the answer."""
+    """Read the stored value ``cell`` from the simulated machine ``host``, without holding the value's lock.
+
+    The call and its result are added to the run's event log. If ``versions`` is true, so is the value's version number.
+    """
     id = host.new_id()
     host.note("call", id=id, op="read", key=cell)
     try:

@@ -1,4 +1,4 @@
-"""The clocks of a simulated machine, computed from true time."""
+"""The clocks of a simulated machine. They are derived from the simulation's global time, but can drift and jump."""
 
 from __future__ import annotations
 
@@ -7,18 +7,18 @@ from typing import Any
 from .scheduler import Act, Process, Scheduler
 
 EPOCH_S = 1_700_000_000.0
-"""The time that wall clocks show at the beginning."""
+"""The Unix time, in seconds, at which each simulated run starts."""
 
 DRIFT = 0.0049
-"""How much a clock within its specification may differ from true time, as a share.
+"""The largest error in the speed of a healthy clock: it may run 0.49 % fast or slow.
 
-Two clocks then differ by less than 1 %, which is the share by which clients shorten their leases
+The speeds of two such clocks differ by less than 1 %. That is the safety margin by which clients shorten their leases
 (`core.claim_state.DRIFT_SHARE`).
 """
 
 
 class _Alarm:
-    """An action that is due when the clock of a simulated machine shows ``local``."""
+    """A timer on a simulated machine. It calls ``act(arg)`` when the machine's clock reaches the time ``local``."""
 
     __slots__ = ("act", "arg", "local", "process")
 
@@ -66,12 +66,18 @@ class Clock:
         self._plan(alarm)
 
     def _plan(self, alarm: _Alarm) -> None:
-        """Schedule an action by the present speed of this clock."""
+        """Schedule the timer ``alarm`` for the moment when this clock will reach its due time,
+        assuming no change of speed.
+        """
         scheduler, when = self._scheduler, self.true(alarm.local)
         scheduler.at(max(scheduler.now, when), alarm.process, self._ring, alarm)
 
     def _ring(self, alarm: _Alarm) -> None:
-        """Run a due action, unless it was scheduled again because the clock has changed."""
+        """Fire the timer ``alarm`` if it is due and has not fired yet.
+
+        Timers are rescheduled whenever the clock jumps or changes speed, so this may be called
+        too early or more than once.
+        """
         if alarm in self._alarms and self.now() >= alarm.local:
             del self._alarms[alarm]
             alarm.act(alarm.arg)
@@ -86,15 +92,18 @@ class Clock:
         self._wall += by_s
 
     def leap(self, by_s: float) -> None:
-        """Set the monotonic clock forward, or back after a suspension that it did not count.
+        """Make the monotonic clock jump by ``by_s`` seconds. No real monotonic clock should do this.
 
-        No real monotonic clock should do this.
+        A negative jump simulates a clock that stood still while its machine was suspended.
         """
         self._offset += by_s
         self._reschedule()
 
     def drift(self, rate: float) -> None:
-        """Make the clock faster or slower. Leases rely on a difference of at most `DRIFT` from a rate of 1."""
+        """Set the speed of the clock. For example, a ``rate`` of 1.1 makes it run 10 % fast.
+
+        Leases are only safe while the rate is between ``1 - DRIFT`` and ``1 + DRIFT``.
+        """
         now = self.now()
         self.rate = rate
         self._offset = now - rate * self._scheduler.now

@@ -1,4 +1,7 @@
-"""The document engine on a simulated store: a server that compares and swaps, and the links of its clients."""
+"""A simulated document database with compare-and-swap writes, and the connections of its clients.
+
+It is used to test the holdfast backend that keeps locks in such databases.
+"""
 
 from __future__ import annotations
 
@@ -33,11 +36,14 @@ from .scheduler import Process, Scheduler, Task, Wake, suspended
 T = TypeVar("T")
 
 REFUSED_S = 0.001
-"""How soon a machine without a running server refuses a connection."""
+"""The time in seconds until a simulated client gets "connection refused" from a stopped server."""
 
 
 class DocumentServer:
-    """A simulated store with a clock of its own. Its documents survive a restart."""
+    """A simulated document database server. Its documents survive a restart.
+
+    Its clock is separate from the clients' clocks, and can drift or jump.
+    """
 
     def __init__(self, scheduler: Scheduler, clock: Clock, *, tells_time: bool, waits: bool) -> None:
         self.clock = clock
@@ -46,7 +52,8 @@ class DocumentServer:
         self.tells_time = tells_time
         self._scheduler = scheduler
         self._ids = itertools.count()
-        self._seen: dict[tuple[str, str, int], float] = {}  # when the store got each state of each lease
+        # The time at which this server first saw each lease or renewal. The key is (request id, token, renewal count).
+        self._seen: dict[tuple[str, str, int], float] = {}
         self._waiting: list[tuple[Call, Callable[[Any], None]]] = []
 
     def new_id(self) -> str:
@@ -54,10 +61,13 @@ class DocumentServer:
         return f"{next(self._ids):012x}"
 
     def serve(self, request: tuple[Call, Callable[[Any], None]]) -> None:
-        """Execute a call, and send the reply."""
+        """Execute a client's database call, such as a read or write. ``request`` is the call
+        and a callback for its reply.
+        """
         call, reply = request
         if call.method == "time":
-            # Nobody sets this clock. A store whose clock leaps ends leases too early.
+            # Use the monotonic clock here, not the wall clock. If the reported time jumps
+            # forward, leases expire too early.
             reply(EPOCH_S + self.clock.now() if self.tells_time else None)
         elif call.method == "wait" and self.store.read(call.args[0], 0.0) is None:
             self._waiting.append(request)
@@ -81,7 +91,7 @@ class DocumentServer:
                 self._seen.setdefault((claim["id"], str(claim["token"]), claim.get("renewals", 0)), self.clock.now())
 
     def queues(self) -> Iterator[dict[str, Any]]:
-        """Yield the content of each document of a queue."""
+        """Yield the queue of holders and waiters of each lock, parsed from the JSON document that stores it."""
         for key in self.store.list("queue.", "", 0.0):
             document = self.store.read(key, 0.0)
             assert document is not None
@@ -95,14 +105,17 @@ class DocumentServer:
                 if self.clock.now() < seen + claim["ttl"]:
                     yield queue["name"], claim["id"], claim["token"]
 
-    # -- faults
+    # -- methods that inject faults into this server
 
     def cut_signals(self) -> None:
-        """Forget which clients wait to be woken. They notice that after a while."""
+        """Simulate broken connections by dropping all requests that wait for a notification.
+
+        The clients only notice when these requests time out.
+        """
         self._waiting.clear()
 
     def stop(self) -> None:
-        """Stop the server. Its documents are kept."""
+        """Stop the simulated database server, but keep its data."""
         if self.process is not None:
             self._scheduler.kill(self.process)
             self.process = None
@@ -150,7 +163,9 @@ class DocumentLink:
         try:
             step = next(operation)
             while True:
-                if isinstance(step, WriteTurn):  # safety must not depend on turns, so there are none here
+                if isinstance(step, WriteTurn):
+                    # This step asks to wait for the client's other writes to the same lock. Skip the wait, since locks
+                    # must be correct without it.
                     step = operation.send(None)
                 elif isinstance(step, Pause):
                     await self._sleep(min(step.pause_s, until - self._clock.now()))
@@ -167,7 +182,11 @@ class DocumentLink:
         await suspended()
 
     async def _send(self, call: Call, timeout_s: float) -> Any:
-        """Send a call to the store. Return the reply, or the exception if there is none in time."""
+        """Send a call to the simulated database, and return the reply.
+
+        Errors are returned, not raised. After ``timeout_s``, the result is `OutcomeUnknown` for a write or delete, and
+        `Unavailable` for other calls. A stopped server also gives `Unavailable`.
+        """
         scheduler, process, server = self._scheduler, self._process, self._server
         wake, serving = Wake(scheduler.task), server.process
         if serving is None:
@@ -209,7 +228,11 @@ class DocumentLink:
             self._scheduler.at(self._scheduler.now, self._process, sleeper, None)
 
     async def _look(self) -> None:
-        """Look at queues and delete unused ones whenever that is due, as the thread of a real client does."""
+        """Run the client's periodic work forever: poll locks for changes, and delete empty
+        lock queues from the database.
+
+        A real client does this in a background thread.
+        """
         client = self._client
         while True:
             next_at = min(client.news.next_at(), client.next_cleanup_at())
@@ -227,7 +250,10 @@ class DocumentLink:
                     await self._run(operation(until), until)
 
     async def _hear(self) -> None:
-        """Wait until other clients have news for this one, as the other thread of a real client does."""
+        """Keep receiving the notifications that other clients leave for this client in the database.
+
+        A real client does this in a background thread.
+        """
         key = bell_of(self.inbox)
         while True:
             found = await self._send(Call("wait", (key, None)), self.WAIT_S)
@@ -241,13 +267,16 @@ class DocumentLink:
 
 
 def _ignore(reply: Any) -> None:
-    """Lose a reply."""
+    """Discard a server's reply, to simulate that it was lost on the network."""
 
 
 class Documents(Backend):
-    """A simulated store that compares and swaps. The seed decides whether it has a clock, and whether it wakes clients.
+    """A simulated backend that keeps locks in a document database with compare-and-swap writes.
 
-    Clients send their calls again if a reply is lost, as the libraries of such stores do.
+    The run's random seed decides which optional features the database has. It may be able to report its current time,
+    and to notify clients of writes.
+
+    Clients resend a call if its reply is lost, as real database drivers do.
     """
 
     name = "documents"

@@ -1,4 +1,4 @@
-"""The workload with elections: hosts lead in turns, and others watch who leads."""
+"""A simulated workload for leader election: clients become leader one after another, while others watch who leads."""
 
 from __future__ import annotations
 
@@ -20,14 +20,17 @@ from .workload import Workload, acquire_lease, do_work, release_lease
 
 
 def election(name: str) -> Turnstile:
-    """Return the queue in which simulated clients wait to lead."""
+    """Return the identifier of the election ``name``. The server treats an election as a lock
+    whose holder is the leader.
+    """
     return elections.election_turnstile(CAPABILITIES, name)
 
 
 class Election(Workload):
-    """A simulated workload in which clients are elected and lead in turns.
+    """A simulated workload in which clients run for election, lead for a while, and resign.
 
-    Some ask who leads, and in every second run one watches for changes.
+    Candidates sometimes ask who the current leader is. In half of the runs, one client also
+    watches for changes of leader.
     """
 
     protocol = "election"
@@ -54,7 +57,7 @@ class Election(Workload):
         return await release_lease(host, held, lambda: term.resign(session, claim_state))
 
     async def _look(self, host: Host, rules: ElectionRules) -> None:
-        """Find out who leads, and record the answer."""
+        """Ask the server for the current leader of an election, and add the answer to the simulated run's event log."""
         id = host.new_id()
         host.note("call", id=id, op="look", key=f"leader of {rules.turnstile.name}")
         try:
@@ -77,7 +80,7 @@ class Election(Workload):
             host.memory["leader"] = seen[0]
 
     def check_final_state(self, hosts: Sequence[Host]) -> list[Verdict]:
-        """Check that the client that watches an election knows that nobody leads at the end."""
+        """Check that the client watching the election sees no leader once the simulated run is over."""
         verdict = Verdict("watched")
         for host in hosts:
             if host.process is not None and not host.session.renewer.closing:
@@ -91,7 +94,10 @@ class Election(Workload):
 
 
 def check_looks(events: list[Event]) -> Verdict:
-    """Check that nobody sees an earlier leader after another client has seen a later one."""
+    """Check that queries for an election's leader never go back in time.
+
+    For example, once any client has seen the second leader, no later query may return the first.
+    """
     verdict = Verdict("looks")
     calls: dict[str, tuple[Event, Event | None]] = {}
     highest: dict[str, Event] = {}

@@ -1,4 +1,4 @@
-"""What all parts of a simulated run share: its plan, virtual time, the network, and the events that are recorded."""
+"""The shared state of one simulated run: its settings, virtual time, network and event log."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ from .scheduler import Scheduler
 
 
 class Environment:
-    """What all parts of a simulated run share: its plan, its virtual time, its network and the recorded events.
+    """The shared state of one simulated run: its settings, virtual time, network and event log.
 
-    ``request_routes[h][s]`` leads from host ``h`` to server ``s``, and ``reply_routes[h][s]`` back. The last host is
-    the machine of an operator who removes clients from locks.
+    ``request_routes[h][s]`` carries messages from client machine ``h`` to server ``s``, and
+    ``reply_routes[h][s]`` carries them back. Both lists have one extra machine at the end. It is used to simulate
+    an administrator who runs ``holdfast evict``.
     """
 
     def __init__(self, plan: Plan, *, one_connection: bool) -> None:
@@ -28,11 +29,13 @@ class Environment:
         self.random = Random(f"{plan.seed}:net")
         self.events: list[Event] = []
         self.released: set[str] = set()
-        """Ids of claims whose release a server has confirmed."""
+        """The ids of the lock requests that a server has confirmed as released."""
         self.tokens = Verdict("handles")
-        """Whether each lease kept the token with which it was acquired."""
+        """The results of the check that a lease's fencing token never changes while the lease is held."""
         self.files: dict[str, Any] = {}
-        """Values that no fence protects."""
+        """Data that all simulated clients share directly, like files on a shared disk. Writes are not
+        checked against fencing tokens.
+        """
         self.calm = False
         """Whether all faults are healed, and no more will come."""
         clocks = [
@@ -51,13 +54,16 @@ class Environment:
         self.events.append({"at": self.scheduler.now, "what": what, **fields})
 
     def restarted(self, host: int) -> None:
-        """Record that a simulated machine has a new process, which has work to do."""
+        """Mark the simulated machine ``host`` as unfinished because it has started a new process.
+        The run then waits for it.
+        """
         self._finished.discard(host)
 
     def finished(self, host: int) -> None:
-        """Record that a simulated machine has done all its work.
+        """Record that the simulated machine ``host`` has done all its work. Stop the
+        scheduler if all machines are done.
 
-        Stop the run when all machines have, for the first time.
+        A machine can restart and finish again, but the scheduler is stopped only once.
         """
         self._finished.add(host)
         if not self._all_finished and len(self._finished) == self.plan.hosts:

@@ -1,4 +1,8 @@
-"""Judge evictions: what evicted holders may still do, and what evicted waiters must never be told."""
+"""Checks for simulated runs in which clients were evicted, that is, removed from a lock by force.
+
+An evicted holder may go on working until it notices, which is not a violation. An evicted waiter must never be told
+that it has acquired the lock.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +16,10 @@ from .locks import register
 
 
 def forgiven(events: list[Event]) -> list[Event]:
-    """Return the recorded events without what evicted holders may do until they learn of their loss.
+    """Return a run's events, adjusted so that removing a lock's holder by force is not reported as a violation.
 
-    Until then they believe that they hold the lock, and write values that nothing protects.
+    Such a holder believes that it has the lock until it notices the removal. Meanwhile it may write the lock's unfenced
+    counter, so the events of that counter are dropped.
     """
     evictions = [event for event in events if event["what"] == "fault" and event.get("claims")]
     if not evictions:
@@ -24,9 +29,8 @@ def forgiven(events: list[Event]) -> list[Event]:
 
 
 def check(events: Sequence[Event]) -> Verdict:
-    """Report each lock that a client acquired after it had been removed from the queue.
-
-    Only clients that were removed while they waited count.
+    """Check that a waiting lock request never succeeds after a simulated administrator has
+    removed it from the queue.
     """
     verdict = Verdict("evicted")
     owns = {event["claim"]: event for event in events if event["what"] == "own"}

@@ -1,4 +1,6 @@
-"""An operator who evicts claims in the simulator, with the code of `holdfast evict`."""
+"""A simulated administrator who removes holders and waiters from locks by force. It runs the same
+code as ``holdfast evict``.
+"""
 
 from __future__ import annotations
 
@@ -14,14 +16,19 @@ from .host import Host
 
 WAITER, HOLDER, ALL = "evict waiter", "evict holder", "evict all"
 EVICTIONS = (WAITER, WAITER, HOLDER, ALL)
-"""The kinds of eviction faults, by the claims that are removed. Waiters are twice as likely."""
+"""The faults that remove clients from a lock by force: one waiter, one holder, or everyone.
+
+A fault is picked from this tuple at random. `WAITER` is listed twice to double its chance.
+"""
 
 LOOKS = 12
-"""How often an operator looks for a claim to evict before it gives up."""
+"""How many times a simulated administrator searches the locks for a client to evict before giving up."""
 
 
 class Operator(Host):
-    """A simulated process of an operator, which removes a client from a lock and ends."""
+    """A simulated administrator's process. Like ``holdfast evict``, it removes clients from one
+    lock by force and then ends.
+    """
 
     def __init__(self, environment: Environment, backend: Backend, whom: str) -> None:
         index = environment.plan.hosts
@@ -35,13 +42,16 @@ class Operator(Host):
         self.runtime.spawn(self._work(), "evict")
 
     def stop(self) -> None:
-        """End the operator's process, if it is still running."""
+        """Kill this simulated process, if it is still running."""
         if self.process is not None:
             self.environment.scheduler.kill(self.process)
             self.process = None
 
     async def _work(self) -> None:
-        """Read all queues until there is a client to remove, and remove it."""
+        """Poll the simulated locks until one has a holder or waiter of the wanted kind, and evict it.
+
+        Give up after `LOOKS` attempts.
+        """
         session = self.session
         for _ in range(LOOKS):
             for turnstile in self.backend.turnstiles():
@@ -55,18 +65,25 @@ class Operator(Host):
             await self.runtime.sleep(self.plan.ttl_s / 20)
 
     def _chosen(self, queue: Snapshot) -> list[ClaimView]:
-        """Return the clients that this operator removes from a queue."""
+        """Pick the clients to evict from ``queue``, a snapshot of a lock's holders and waiters.
+
+        Depending on the kind of simulated fault, that is a random waiter, a random holder, or everyone.
+        """
         if self._whom == ALL:
             return list(queue.claims)
         found = queue.waiting if self._whom == WAITER else queue.admitted
         return [self.random.choice(found)] if found else []
 
     async def _evict(self, turnstile: Turnstile, before: Snapshot, chosen: list[ClaimView]) -> None:
-        """Remove these clients, the last first. Record which may have held the lock and which surely waited."""
+        """Remove the clients ``chosen`` from the lock ``turnstile`` by force, starting at the end of the list.
+
+        The event log gets two lists: the clients that were certainly still waiting, and those that may have held the
+        lock. To tell them apart, the lock's queue is compared with ``before``, a snapshot taken before the removal.
+        """
         session, began = self.session, self.environment.scheduler.now
         fair = session.engine.capabilities.fair
-        # The queue of a semaphore is shown with the capacity of its newest client. Other clients may have given a
-        # larger one.
+        # For a semaphore, `before.capacity` is the number of permits that its newest client specified. Other clients
+        # may have specified more, so use the highest number in this run.
         capacity = max(self.plan.permits) if turnstile.resizable else before.capacity
         may_have_held, waited = {claim.id: None for claim in chosen}, list[str]()
         try:
@@ -76,7 +93,7 @@ class Operator(Host):
                 if surely_waited(claim, capacity, before.claims, after.claims, fair=fair):
                     del may_have_held[claim.id]
                     waited.append(claim.id)
-        finally:  # an eviction counts even if the operator is stopped before its end
+        finally:  # Record the eviction even if this process is killed halfway through.
             self.environment.events.append({
                 "at": began, "what": "fault", "who": self.name, "kind": "evict", "of": turnstile.address,
                 "until": self.environment.scheduler.now, "claims": list(may_have_held), "waited": waited,

@@ -1,4 +1,4 @@
-"""The workload with groups: hosts join and leave, and others watch the members."""
+"""A simulated workload for group membership: clients join and leave a group, while some watch who its members are."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ WATCHERS = 2
 
 
 def group(name: str) -> Turnstile:
-    """Return the queue that lists the members of a group."""
+    """Return the identifier under which the server stores the members of the group ``name``."""
     return groups.group_turnstile(CAPABILITIES, name)
 
 
 class Group(Workload):
-    """A simulated workload in which clients join a group, and leave it or stay.
+    """A simulated workload in which clients join and leave a group. Some remain members until the run ends.
 
-    One client watches the list of members, and another one the events.
+    One client watches the list of members. A second client follows the group's join and leave events.
     """
 
     protocol = "group"
     fair = False
-    ttls_s = (1.0, 1.0, 3.0)  # watchers poll several times in each lease, so short leases would cost much time
+    ttls_s = (1.0, 1.0, 3.0)  # Watchers poll several times per TTL, so shorter TTLs would make the simulation slow.
     settle_s = LOOK_S + 2.0
 
     def capacity(self, plan: Plan) -> int:
@@ -50,7 +50,7 @@ class Group(Workload):
             return False
         await do_work(host)
         if host.rounds_left <= 1 and host.random.random() < 0.5:
-            return True  # the host remains a member
+            return True  # finish without leaving the group
         return await release_lease(host, held)
 
     async def _join(self, host: Host) -> Held | None:
@@ -80,7 +80,10 @@ class Group(Workload):
             host.memory["members"] = {member.id for member in seen[0]}
 
     async def _watch_events(self, host: Host) -> None:
-        """Follow the events of a group, and derive its members from them. Record events that contradict each other."""
+        """Track a group's members on the simulated machine ``host`` by following the group's join and leave events.
+
+        Impossible events, such as a member that joins twice, are saved to be reported as violations after the run.
+        """
         events, members = groups.MemberEvents(host.session, group("x"), THRESHOLD), set[str]()
         host.memory["members"] = members
         while True:
@@ -101,7 +104,7 @@ class Group(Workload):
                 members.discard(id)
 
     def check_final_state(self, hosts: Sequence[Host]) -> list[Verdict]:
-        """Check that the clients that watch a group know exactly its members at the end."""
+        """Check that each client watching the group has the correct list of members once the simulated run is over."""
         verdict = Verdict("watched")
         key = group("x").address
         there = {id for address, id, _ in hosts[0].backend.status() if address == key}

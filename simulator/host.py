@@ -1,4 +1,6 @@
-"""A simulated machine with one client. After a kill it starts a new process, which does the remaining rounds."""
+"""A simulated machine that runs one holdfast client. If its process is killed, a new one
+continues the remaining work.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +26,10 @@ class Interrupted(BaseException):
 
 
 class Exposed:
-    """A block of code in which a fault may interrupt the running task."""
+    """A context manager that marks the running task as interruptible.
+
+    Inside the ``with`` block, the simulator may inject an `Interrupted` exception into the task.
+    """
 
     __slots__ = ("_host", "_task")
 
@@ -40,7 +45,7 @@ class Exposed:
 
 
 class Held:
-    """A lease that a simulated client has acquired, until it is recorded as lost or released."""
+    """The simulator's record of a lease that a client currently holds."""
 
     __slots__ = ("claim_state", "id", "key", "lease", "lost_at", "token")
 
@@ -54,9 +59,12 @@ class Held:
 
 
 class Host:
-    """A simulated machine with one client. ``start_work`` starts the tasks of each new process.
+    """A simulated machine that runs one holdfast client. Its process can be killed and restarted.
 
-    ``rounds_left`` and the counters for ids outlive a process. All other state belongs to the current one.
+    ``start_work`` is called after each start, to spawn the workload's tasks.
+
+    The amount of remaining work (``rounds_left``) and the counters that generate unique ids survive a restart. All
+    other state belongs to the current process.
     """
 
     session: Session
@@ -82,25 +90,33 @@ class Host:
         self.random = Random(f"{environment.plan.seed}:{index}")
         self.held: dict[str, Held] = {}
         self.working = 0
-        """The number of tasks that have work left."""
+        """The number of worker tasks on this simulated machine that have not finished yet."""
         self.exposed: dict[Task, None] = {}
-        """The tasks that may be interrupted now."""
+        """The tasks into which the simulator may now inject an exception. These are the tasks inside a
+        ``with Exposed(...)`` block.
+        """
         self.memory: dict[str, Any] = {}
-        """Values that the workload keeps in the process."""
+        """Scratch space for the test code that runs on this simulated machine. It is cleared
+        when the process restarts.
+        """
         self._start_work = start_work
         self._number = 0
 
     # -- processes
 
     def start(self) -> None:
-        """Start a new process with a new client, and its tasks."""
+        """Start a new process with a new client on this simulated machine, and spawn the tasks
+        that run the test workload.
+        """
         self.connect()
         self.session.sticky_leases = StickyLeases(self.session)
         if self._start_work is not None:
             self._start_work(self)
 
     def connect(self) -> None:
-        """Start a new process with a client that has not sent anything yet."""
+        """Create a new simulated process with a holdfast client that is linked to the
+        servers. No request is sent yet.
+        """
         environment = self.environment
         self.starts += 1
         self.process = process = Process()
@@ -133,7 +149,7 @@ class Host:
             self.environment.events.append({"at": at, "what": what, "who": self.name, **fields})
 
     def key(self) -> str:
-        """Return the name of a lock, chosen at random from those of the run."""
+        """Return the name of a randomly chosen lock that this simulated run uses."""
         keys = self.plan.keys
         return "x" if keys == 1 else KEYS[int(self.random.random() * keys)]
 
@@ -156,14 +172,15 @@ class Host:
         return held
 
     def _learned_of_loss(self, held: Held) -> None:
-        """Remember when the client reported that a lease was lost."""
+        """Save the time at which the simulated client first reported that the lease ``held`` was lost."""
         if held.lost_at is None:
             held.lost_at = self.environment.scheduler.now
 
     def write_lost(self, held: Held) -> None:
-        """Record that a lease does not count as held any more.
+        """Record in the run's event log that the simulated client no longer holds the lease ``held``.
 
-        The recorded time is now, or the end of the lease if that was earlier.
+        The event has the time at which the lease expired or the client reported its loss, whichever came first. If
+        neither has happened, the lease is recorded as released now.
         """
         if self.held.pop(held.id, None) is not None:
             self._check_token(held)
@@ -176,7 +193,9 @@ class Host:
         self._record(at, "lost", key=held.key, id=held.id, why=why)
 
     def _check_token(self, held: Held) -> None:
-        """Check that a lease still has the fencing token with which it was acquired."""
+        """Report a violation if the fencing token of the lease ``held`` has changed since it was
+        acquired, which would be a bug.
+        """
         verdict = self.environment.tokens
         verdict.checked += 1
         if held.claim_state.token != held.token:

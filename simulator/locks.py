@@ -29,9 +29,9 @@ def strategy_of(host: Host) -> Strategy:
 
 
 class Lock(Workload):
-    """A simulated workload in which clients read a value, work, and write it back, under a lock.
+    """A simulated workload in which clients acquire a lock, increment two shared counters, and release the lock.
 
-    One value is in a cell, which refuses outdated writes. Another one has no such protection.
+    One counter is fenced: it refuses writes from former lock holders. The other relies on the lock alone.
     """
 
     protocol = "lock"
@@ -45,7 +45,10 @@ class Lock(Workload):
 
 
 class QuorumLock(Lock):
-    """The simulated workload `Lock` on several independent servers, with clocks and faults of their own."""
+    """A simulated workload in which clients increment counters under a lock that a majority of servers must grant.
+
+    Each server has its own clock, and can fail independently.
+    """
 
     protocol = "quorum"
     backend = Quorum
@@ -53,7 +56,7 @@ class QuorumLock(Lock):
 
 
 class DocumentLock(Lock):
-    """The simulated workload `Lock` on a store that keeps each queue as a document."""
+    """A simulated workload in which clients increment counters under a lock that is stored in a document database."""
 
     protocol = "documents"
     backend = Documents
@@ -109,16 +112,20 @@ class ReadWrite(Workload):
 
 
 async def acquire_lock(host: Host, spec: LockSpec) -> Held | None:
-    """Acquire a lock, with a random way to wait and sometimes with a timeout."""
+    """Acquire a lock for a simulated client. Return None if the attempt fails.
+
+    Chance decides whether the client waits in the lock's queue or polls, and whether it uses a timeout.
+    """
     ttl_s, random = spec.ttl_s, host.random
     timeout_s = None if random.random() < 0.7 else ttl_s * 3 * random.random()
     return await acquire_lease(host, leases.new_claim_state(host.session, spec), strategy_of(host), timeout_s)
 
 
 async def read_modify_write(host: Host, held: Held) -> None:
-    """Raise a number in a cell, which refuses outdated writes, and another number without such protection.
+    """Increment two shared counters under the lease ``held``, with a pause between reading and writing them.
 
-    The second one is raised only in runs in which a lock alone is enough.
+    The first counter is fenced: it refuses writes from former lock holders. The second relies on the lock alone. It is
+    skipped in simulated runs whose faults make leases unsafe, such as clock jumps.
     """
     plan, store, outside = host.plan, host.environment.files, register(held.key)
     seen = store.get(outside, 0)
@@ -134,5 +141,8 @@ async def read_modify_write(host: Host, held: Held) -> None:
 
 
 def register(key: str) -> str:
-    """Return the name of the unprotected number that belongs to a lock."""
+    """Return the name under which the simulator stores a shared counter for the lock ``key``.
+
+    The counter is a plain read/write register. It does not check fencing tokens, so only the lock protects it.
+    """
     return f"register of {key}"

@@ -1,4 +1,4 @@
-"""Inject the faults of a plan, and heal them."""
+"""Injects faults, such as crashes and lost messages, into a simulated run, and ends them on schedule."""
 
 from __future__ import annotations
 
@@ -14,15 +14,17 @@ from .plan import SERVER, Fault
 
 
 class Nemesis:
-    """Injects the faults of a simulated run at their times, and heals each after its length. ``done`` counts them."""
+    """Starts and ends the faults of a simulated run on schedule. ``done`` counts the faults injected so far."""
 
     def __init__(self, environment: Environment, hosts: Sequence[Host], backend: Backend) -> None:
         self._environment, self._hosts, self._backend = environment, hosts, backend
-        self._broken: dict[Fault, Callable[[], object]] = {}  # the function that heals each fault that lasts
+        self._broken: dict[Fault, Callable[[], object]] = {}  # maps each active fault to a function that ends it
         self.done = 0
 
     def begin(self) -> None:
-        """Schedule all faults of the run, and the time after which there are none."""
+        """Schedule the start of each fault of the simulated run. Also schedule a call of `calm`
+        for when the last fault ends.
+        """
         scheduler, plan = self._environment.scheduler, self._environment.plan
         for fault in plan.faults:
             scheduler.at(fault.at, None, self._break, fault)
@@ -37,7 +39,9 @@ class Nemesis:
             self._environment.note("calm")
 
     def _break(self, fault: Fault) -> None:
-        """Inject a fault and plan its end, unless there is nothing to break."""
+        """Inject a fault and schedule its end. Skip it if it does not apply, for example because
+        its target is already down.
+        """
         if self._environment.calm or fault in self._broken:
             return
         heal = self._inject(fault)
@@ -57,7 +61,10 @@ class Nemesis:
             self._environment.note("healed", kind=fault.kind, of=_target(fault))
 
     def _inject(self, fault: Fault) -> Callable[[], object] | None:
-        """Inject a fault, and return the function that heals it. None if there is nothing to break."""
+        """Inject a fault, and return a function that ends it.
+
+        Return None if the fault does not apply, for example because its target is already down.
+        """
         if fault.kind in EVICTIONS:
             operator = Operator(self._environment, self._backend, fault.kind)
             operator.start()
@@ -97,7 +104,11 @@ class Nemesis:
                 return self._break_routes(fault, host)
 
     def _resume(self, host: Host, clock_stopped_s: float) -> None:
-        """Let a paused machine go on. If its clock stopped meanwhile, leases on it cannot be relied on."""
+        """Resume the paused simulated machine ``host``.
+
+        Its clock is set back by ``clock_stopped_s`` seconds, as if it had stood still during the pause. The machine may
+        then believe that an expired lease is still valid.
+        """
         if host.process is not None and host.process.backlog is not None:
             host.clock.leap(-clock_stopped_s)
             self._environment.scheduler.resume(host.process, host.random)
@@ -127,13 +138,19 @@ def _target(fault: Fault) -> str:
 
 
 def _servers(fault: Fault, nodes: int) -> list[int]:
-    """Return the servers to which a machine's network is disturbed. The fault's time decides which."""
+    """Return the indexes of the servers whose connections to a client are affected by the network fault ``fault``.
+
+    ``nodes`` is the number of servers. The fault's start time and duration serve as random bits, so the same fault
+    always affects the same servers.
+    """
     mask = int(fault.at * 1e6) % (2**nodes - 1) + 1 if nodes > 1 and fault.for_s * 1e6 % 2 < 1 else 2**nodes - 1
     return [at for at in range(nodes) if mask >> at & 1]
 
 
 def _mend(routes: Sequence[Route], kind: str) -> None:
-    """End a fault of these network routes."""
+    """End a simulated network fault on each of ``routes``. ``kind`` names the fault: a cut, duplicated
+    messages or lost messages.
+    """
     for route in routes:
         if kind in ("cut there", "cut back"):
             route.mend()

@@ -8,13 +8,13 @@ from typing import Any
 from .scheduler import Act, Process, Scheduler
 
 TAIL = 0.55
-"""The exponent of the delays, which have a Pareto distribution.
+"""The exponent that shapes the Pareto distribution of simulated network delays.
 
-One in 100 is 13 times the shortest, one in 10,000 160 times.
+About 1 % of the messages take over 13 times the minimum delay. About 0.01 % take over 160 times the minimum.
 """
 
 LONGEST_S = 20.0
-"""The longest delay."""
+"""The upper limit on the random delay of a simulated network message, in seconds."""
 
 
 class Route:
@@ -27,7 +27,8 @@ class Route:
     __slots__ = ("_last", "_random", "_scheduler", "base_s", "doubling", "held", "loss")
 
     def __init__(self, scheduler: Scheduler, random: Random, base_s: float, one_connection: bool) -> None:
-        self._last = 0.0 if one_connection else None  # when the latest message arrives
+        # The arrival time of the last message sent, used to keep messages in order. None if they may be reordered.
+        self._last = 0.0 if one_connection else None
         self._scheduler = scheduler
         self._random = random.random
         self.base_s = base_s
@@ -36,7 +37,10 @@ class Route:
         self.held: list[tuple[Process, Act, Any]] | None = None  # the messages that wait while the route is cut
 
     def carry(self, process: Process, act: Act, arg: Any) -> None:
-        """Deliver a message after a random delay, unless the route is cut or loses it."""
+        """Send a simulated message: after a random delay, ``act(arg)`` is called in the receiving ``process``.
+
+        An injected fault may drop the message, or hold it back until the network is restored.
+        """
         if self.loss and self._random() < self.loss:
             return
         if self.held is not None:
@@ -59,12 +63,15 @@ class Route:
     # -- faults
 
     def hold(self) -> None:
-        """Cut the network route. Messages are kept and arrive after `mend`, since TCP sends them again."""
+        """Simulate a network outage on this route. Messages are held back until `mend` is called.
+
+        They are not lost, because TCP would retransmit them.
+        """
         if self.held is None:
             self.held = []
 
     def mend(self) -> None:
-        """Restore a cut network route, and deliver the messages that were kept."""
+        """End a simulated network outage on this route, and deliver the messages that were held back during it."""
         held, self.held = self.held, None
         for process, act, arg in held or ():
             self.carry(process, act, arg)

@@ -18,9 +18,9 @@ from holdfast.engines.redis.scripts import Script
 from .node_cells import CELL_SCRIPTS, Cell
 
 TURN_MS = 50.0
-"""How long a free turnstile is reserved for the next waiter."""
+"""How long a released lock stays reserved for the next waiting client, in milliseconds."""
 LAYOUT = scripts.LAYOUT_LINE.split("'")[1].encode()
-"""The version of the stored layout."""
+"""The version of the data format that holdfast uses on a Redis server."""
 
 ScriptFunction = Callable[["Node", Sequence[bytes], Sequence[bytes]], Any]
 
@@ -37,7 +37,10 @@ class HolderRecord:
 
 
 class WaiterRecord:
-    """The stored entry of a client that waits for a lock, without its place in the queue."""
+    """What a simulated Redis server stores about a client that waits for a lock.
+
+    The client's position in the queue is stored separately, in `StoredTurnstile.queue`.
+    """
 
     __slots__ = ("channel", "ends", "owner", "payload", "since")
 
@@ -46,9 +49,10 @@ class WaiterRecord:
 
 
 class StoredTurnstile:
-    """What a simulated Redis server stores for one lock: the holder, the queue, and the entries of the waiting clients.
+    """What a simulated Redis server stores for one lock.
 
-    Each of the three Redis keys can expire.
+    ``held`` is the holder, ``queue`` gives the order of the waiting clients, and ``waiting`` has each waiter's details.
+    Each of these stands for one Redis key, and expires at the time in its ``*_until`` attribute.
     """
 
     __slots__ = ("held", "held_until", "next", "queue", "queue_until", "waiting", "waiting_until")
@@ -60,11 +64,12 @@ class StoredTurnstile:
         self.queue_until = 0.0
         self.waiting: dict[bytes, WaiterRecord] = {}
         self.waiting_until = 0.0
-        self.next: tuple[bytes, float] | None = None  # the waiter for whom it is reserved, and until when
+        # The id of the waiting client for which the lock is reserved, and the time at which the reservation ends.
+        self.next: tuple[bytes, float] | None = None
 
 
 class Claim:
-    """The arguments of a script call that acquires a lock."""
+    """A client's request to acquire a lock, parsed from the arguments of a Redis Lua script."""
 
     __slots__ = ("attempt", "channel", "id", "owner", "payload", "shard", "ttl", "waits")
 
@@ -96,9 +101,10 @@ class Node:
         self.cells: dict[bytes, Cell] = {}
 
     def do(self, script: Script, keys: Sequence[bytes], args: Sequence[bytes]) -> Any:
-        """Execute a simulated Lua script, and return its reply.
+        """Execute the Python equivalent of the Redis Lua script ``script``, and return its reply.
 
-        The last two arguments say whether the server syncs its writes, and which server process the client knows.
+        ``args[-2]`` says whether the server syncs its writes to disk. ``args[-1]`` is the run id that the server had
+        when the client connected. That id changes with each restart of the server.
         """
         self.seconds, microseconds = divmod(round(self._now() * 1e6), 1_000_000)
         self.now = self.seconds * 1000 + microseconds / 1000
@@ -129,7 +135,9 @@ class Node:
     # -- common parts of the scripts
 
     def turnstile(self, key: bytes) -> StoredTurnstile:
-        """Return what is stored for a lock, without keys that have expired."""
+        """Return the stored state of the lock ``key``, creating it if needed. Expired data about
+        waiting clients is cleared first.
+        """
         turnstile = self.turnstiles.get(key)
         if turnstile is None:
             turnstile = self.turnstiles[key] = StoredTurnstile()
@@ -143,7 +151,9 @@ class Node:
         return turnstile
 
     def _store(self, turnstile: StoredTurnstile, held: HolderRecord) -> None:
-        """Store the holder of a lock, which expires at the end of its lease."""
+        """Store ``held`` as the holder of the lock ``turnstile``. The stored entry expires
+        when the holder's lease ends.
+        """
         turnstile.held, turnstile.held_until = held, self.now + max(1, math.ceil(held.ends - self.now))
 
     def _holder(self, turnstile: StoredTurnstile) -> HolderRecord | None:
@@ -157,7 +167,7 @@ class Node:
         return held
 
     def _number_of(self, shard: bytes) -> float:
-        """Return the last fencing token that was given out by this counter."""
+        """Return the current value of the fencing token counter named ``shard``. The next token will be one higher."""
         return max(self.numbers.get(shard, self.seconds * 1e6), self.floor)
 
     def _tell_wanted(self, turnstile: StoredTurnstile, held: HolderRecord) -> None:
@@ -194,9 +204,9 @@ class Node:
         return sorted(turnstile.queue, key=lambda id: (turnstile.queue[id], id))
 
     def _wake_next(self, turnstile: StoredTurnstile, keeps: bool) -> None:
-        """Notify the first living client in the queue that the lock is free.
+        """Notify the first waiting client that the lock ``turnstile`` is free. Expired waiters ahead of it are removed.
 
-        With ``keeps``, reserve the lock for this client.
+        If ``keeps`` is true, the lock is also reserved briefly for the notified client.
         """
         for id in self._order(turnstile):
             one = turnstile.waiting.get(id)
@@ -208,9 +218,10 @@ class Node:
             self._forget(turnstile, id)
 
     def _is_kept(self, turnstile: StoredTurnstile, id: bytes) -> bool:
-        """Return whether the lock is reserved for another client.
+        """Return whether the free lock ``turnstile`` is reserved for a waiting client other than ``id``.
 
-        A client that misses its turn goes to the end of the queue.
+        If not, any reservation is cleared as a side effect. Another client that has let its reservation expire is
+        moved to the back of the queue.
         """
         if turnstile.next is None:
             return False
@@ -223,12 +234,19 @@ class Node:
         return False
 
     def _waiting(self, held: HolderRecord | None, turnstile: StoredTurnstile, id: bytes) -> bytes:
-        """Return the reply to a client that has to wait: for how long, and its place in the queue."""
+        """Build the reply that tells the client ``id`` to wait for a lock.
+
+        The reply contains the expected wait in milliseconds, and the client's position in the queue.
+        """
         at = self._order(turnstile).index(id) if id in turnstile.queue else 0
         return b"W %d %d" % (max(1, math.ceil(held.ends - self.now)) if held else 2 * TURN_MS, at)
 
     def _tombstone(self, key: bytes) -> int | None:
-        """Return what is stored about a client that has left the queue, or None."""
+        """Look up the marker that a released or cancelled lock request has left under ``key``.
+
+        Return 1 if the request was holding or waiting at that time, and 0 if not. Return None if there is
+        no marker or it has expired.
+        """
         tombstone = self.tombstones.get(key)
         return tombstone[0] if tombstone is not None and tombstone[1] > self.now else None
 
@@ -390,11 +408,14 @@ SCRIPTS: dict[Script, ScriptFunction] = {
     scripts.STATE: Node.state,
     scripts.ADMIT: Node.admit,
 }
-"""The method for each script. SCAN is missing, which only lists turnstiles for users."""
+"""Maps each Redis Lua script to the method that simulates it.
+
+The SCAN script is not simulated, since it only serves to list locks for users.
+"""
 
 
 def arguments(body: ScriptCall) -> tuple[list[bytes], list[bytes]]:
-    """Return the keys and the arguments of an encoded script call."""
+    """Decode a Lua script call from the Redis wire format, and return its KEYS and ARGV lists."""
     items = body.rest.split(b"\r\n")[1::2]
     if len(items) != body.count:  # an argument contains a line end
         items = _measured(body.rest)
@@ -403,7 +424,7 @@ def arguments(body: ScriptCall) -> tuple[list[bytes], list[bytes]]:
 
 
 def _measured(rest: bytes) -> list[bytes]:
-    """Split an encoded call into its items, whose lengths it contains."""
+    """Split ``rest``, a series of length-prefixed strings in the Redis wire format, into those strings."""
     items: list[bytes] = []
     at = 0
     while at < len(rest):

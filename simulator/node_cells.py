@@ -1,4 +1,7 @@
-"""A cell on one node of a quorum, simulated in Python as the scripts of `engines.quorum.cell_scripts` store it."""
+"""Simulates how one Redis server of a quorum stores a cell, which is a value that only a lock's holder may write.
+
+This is a Python version of the Lua scripts in `engines.quorum.cell_scripts`.
+"""
 
 from __future__ import annotations
 
@@ -27,11 +30,19 @@ class Cell:
 
     @property
     def stamp(self) -> tuple[bytes, bytes, bytes]:
-        """The token and the opening under which the content was written, and its version."""
+        """Three numbers that identify the write which produced the stored value.
+
+        They are the writer's fencing token, how many times that writer had opened the value for writing, and
+        the value's version number.
+        """
         return self.meta.get("at", b"0"), self.meta.get("in", b"0"), self.meta.get("version", b"0")
 
     def has_fence(self, args: Sequence[bytes]) -> bool:
-        """Return whether these arguments contain the permission that is needed to write the cell."""
+        """Return whether the caller is the registered writer of this stored value.
+
+        The script arguments ``args`` identify the caller. They start with its lock, its fencing token, its lock
+        request's id, and how many times it has opened the value for writing. All four must match.
+        """
         meta = self.meta
         return (
             meta.get("turnstile") == args[0]
@@ -41,7 +52,12 @@ class Cell:
         )
 
     def is_newer(self, args: Sequence[bytes]) -> bool:
-        """Return whether the client in these arguments may get the permission to write the cell."""
+        """Return whether the caller is newer than the registered writer of this stored value, and
+        so may replace that writer.
+
+        The script arguments ``args`` identify the caller. It is newer if it has a higher fencing token, or if it is the
+        same writer opening the value again. Any caller is accepted if there is no writer yet.
+        """
         meta = self.meta
         if "token" not in meta:
             return True
@@ -49,7 +65,9 @@ class Cell:
         return ahead > 0 or (ahead == 0 and meta["claim"] == args[2] and float(args[3]) > float(meta["opening"]))
 
     def fence(self, args: Sequence[bytes]) -> None:
-        """Give the permission to write the cell to the client in these arguments."""
+        """Register the caller as the only client that may write this stored value. The script
+        arguments ``args`` identify it.
+        """
         self.meta.update(turnstile=args[0], token=args[1], claim=args[2], opening=args[3])
         self.until = math.inf
 
@@ -118,7 +136,11 @@ class Cell:
         return self._copy(args, args[4], args[5], 6)
 
     def _copy(self, args: Sequence[bytes], at: bytes, within: bytes, first: int) -> int:
-        """Replace the content of the cell by a copy from another server."""
+        """Overwrite this server's copy of a stored value with a copy from another server.
+
+        The copy is in the script arguments ``args``, starting at index ``first``. ``at`` is the fencing token of the
+        client that wrote it. ``within`` is how many times that client had opened the value for writing.
+        """
         meta = self.meta
         meta.clear()
         self.entries.clear()

@@ -1,4 +1,7 @@
-"""The workload with partitions: hosts share them, and the owner of each raises a counter in its checkpoint."""
+"""A simulated workload in which a group of clients divides a set of partitions among its members.
+
+Each partition has a stored counter. The partition's current owner increments it to simulate saving progress.
+"""
 
 from __future__ import annotations
 
@@ -24,20 +27,26 @@ from .plan import Plan
 from .workload import Workload
 
 LEAST_STAY_S = 0.5
-"""The shortest time that a member stays. Partitions have hardly been assigned before that."""
+"""The minimum time in seconds that a simulated client stays in the group that shares the partitions.
+
+A client that left sooner would rarely be assigned any partition.
+"""
 
 MOST_COUNT = 12
 
 
 def group(plan: Plan) -> Turnstile:
-    """Return the queue that lists the members. Its capacity is the number of partitions."""
+    """Return the identifier of the group whose members share the partitions in this simulated run.
+
+    Its ``capacity`` field holds the number of partitions, which depends on the run's random seed.
+    """
     return member_turnstile(CAPABILITIES, "x", 1 + plan.seed % MOST_COUNT, plan.ttl_s)
 
 
 class Member:
-    """A simulated member that shares partitions, and the partitions that it owns.
+    """A simulated member of a group that divides partitions of work among its members.
 
-    It learns of changes by callbacks or by a stream of events.
+    It tracks which partitions it owns. It learns of changes either through callbacks or from a stream of events.
     """
 
     def __init__(self, host: Host) -> None:
@@ -45,7 +54,8 @@ class Member:
         self._host = host
         self._held: dict[int, Held] = {}
         self._busy: set[int] = set()
-        self.rests = False  # once true, the member owns partitions without working, so that it can release them soon
+        # Once true, the member starts no work on newly assigned partitions. Running work would delay handing them over.
+        self.rests = False
         self._streams = random() < 0.5
         named = plan.tasks == 1 and random() < 0.5
         grace_s = plan.ttl_s * random() if named else 0.0
@@ -56,7 +66,7 @@ class Member:
         )  # fmt: skip
 
     async def join(self) -> None:
-        """Join the members."""
+        """Join the group of clients that share the partitions."""
         await self.share.start()
         if self._streams:
             self.share.start_stream()
@@ -71,17 +81,21 @@ class Member:
         return lease
 
     async def _assigned(self, partition: int, _: LeaseBase) -> None:
-        """Sometimes save the progress of a partition that this member has just got."""
+        """Handle the assignment of a partition to this member. In half of the cases, simulate
+        some work on it right away.
+        """
         if not self.rests and self._host.random.random() < 0.5:
             await self._save(partition)
 
     def _revoked(self, partition: int) -> None:
-        """Record that this member no longer owns a partition, before the partition is released."""
+        """Record in the run's event log that this member gives up a partition. This is called just
+        before its lease is released.
+        """
         if (held := self._held.pop(partition, None)) is not None:
             self._host.write_lost(held)
 
     async def _read(self) -> None:
-        """Follow the events about this member's partitions."""
+        """Read this member's event stream until it ends, and handle each partition that is assigned or revoked."""
         while (event := await self.share.read(NEVER_S)) is not None:
             if event.kind == "REVOKED":
                 self._revoked(event.partition)
@@ -89,7 +103,9 @@ class Member:
                 await self._assigned(event.partition, event.lease)
 
     async def use(self, stay_s: float) -> None:
-        """Save the progress of random partitions for a while."""
+        """Simulate work for ``stay_s`` seconds. At random intervals, pick a partition that this member owns
+        and increment its counter.
+        """
         runtime, random = self._host.runtime, self._host.random.random
         until = runtime.now() + stay_s
         while runtime.now() < until:
@@ -98,7 +114,9 @@ class Member:
                 await self._save(idle[int(random() * len(idle))])
 
     async def _save(self, partition: int) -> None:
-        """Save the progress of a partition, unless another task does so at the moment."""
+        """Simulate saving progress by incrementing a partition's counter. Do nothing if another
+        task is already doing that.
+        """
         held = self._held.get(partition)
         if held is not None and partition not in self._busy:
             self._busy.add(partition)
@@ -109,7 +127,10 @@ class Member:
 
 
 class Partitions(Workload):
-    """A simulated workload in which members share partitions, work on them, and leave or stay."""
+    """A simulated workload in which clients join a group, work on the partitions assigned to them, and leave again.
+
+    Some clients remain in the group until the run ends.
+    """
 
     protocol = "partitions"
     fair = False
@@ -141,16 +162,18 @@ class Partitions(Workload):
             with Exposed(host):
                 await member.share.leave()
         except Interrupted:
-            host.note("unknown", id=id)  # the renewer completes the release in the background
+            host.note("unknown", id=id)  # The client finishes leaving in the background.
         else:
             host.note("done", id=id)
         return True
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        """Check the events of a run, and also that no partition had two owners.
+        """Check the events of a simulated run. In addition to the usual checks, verify that no
+        partition had two owners at once.
 
-        A member records a partition when it owns it, not when it requests it. If clocks and servers break the rules of
-        leases, tokens may then seem to be out of order, so they are not checked.
+        Some runs inject faults that make leases unsafe, such as clock jumps. They skip the check of owners, and also
+        the check that fencing tokens rise. That check needs to know when each lease was requested, but members only
+        record when they got it. It could therefore raise false alarms in such runs.
         """
         verdicts = super().judge(plan, events)
         if plan.tame:
@@ -158,7 +181,9 @@ class Partitions(Workload):
         return [verdict for verdict in verdicts if verdict.name != "tokens"]
 
     def check_final_state(self, hosts: Sequence[Host]) -> list[Verdict]:
-        """Check that the members that stayed own all partitions at the end, in equal shares."""
+        """Check that, once the simulated run is over, all partitions are divided evenly among the
+        group's remaining members.
+        """
         verdict = Verdict("settled")
         stay: dict[str, Member] = {}
         for host in hosts:

@@ -1,6 +1,7 @@
-"""Check that no lease is lost in a run without faults.
+"""A check that no client loses a lease in a simulated run without faults.
 
-Other checkers accept a client that never renews its leases, since it learns of each loss in time.
+The other checks would not notice if lease renewal were broken. They only require that a client knows in
+time that its lease has ended.
 """
 
 from __future__ import annotations
@@ -13,30 +14,38 @@ from holdfast.lab.history import Event
 from .plan import Plan
 
 TRIPS = 300
-"""How many typical network delays a lease must last to be judged here.
+"""The shortest TTL at which a lease lost in a fault-free run counts as a bug, as a multiple of
+the typical network delay.
 
-Some messages take a hundred times as long, and a few of those in a row may cost a lease. A leader that stops when it is
-unsure may lose its lease by a single one, so it is not judged.
+Some simulated messages take a hundred times longer than usual. A few of those in a row can make a shorter lease
+expire before it is renewed.
+
+Leaders that step down as soon as a renewal is in doubt are never checked. One slow message can end their lease.
 """
 
 
 ORDERED_TRIPS = 1000
-"""The same limit for a quorum, where each node has one connection.
+"""The shortest TTL at which a lease lost in a fault-free run on several servers counts as a bug.
 
-There, a slow message delays all later ones, and two slow connections are a majority of three. With a limit of 300, one
-lease in 20,000 seeds was lost in this way.
+Like `TRIPS`, its counterpart for one server, it is a multiple of the typical network delay. It is higher because a
+client has a single connection to each server, so one slow message delays all later ones. With three servers, two such
+delays at once block a renewal. When the value was 300, that caused a false alarm in one of 20,000 runs.
 """
 
 
 def is_peaceful(plan: Plan) -> bool:
-    """Return whether a run has no faults, and leases long enough that slow messages do not end them."""
+    """Return whether clients should never lose a lease in the simulated run ``plan``.
+
+    That is the case if the run has no faults, and its TTL is long enough to outlast slow messages.
+    """
     return plan.tame and not plan.faults and plan.ttl_s >= (TRIPS if plan.nodes == 1 else ORDERED_TRIPS) * plan.base_s
 
 
 def check(events: Sequence[Event]) -> Verdict:
-    """Report each lease that was lost although it was renewed.
+    """Check the events of a simulated run without faults: each automatically renewed lease must
+    last until it is released.
 
-    The events must be those of a run without faults.
+    The returned `Verdict` has a violation for each lease that was lost earlier.
     """
     verdict = Verdict("peace")
     owns: dict[str, Event] = {}

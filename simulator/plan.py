@@ -1,6 +1,7 @@
-"""A plan: the data that a seed stands for, with all faults and their times.
+"""Defines `Plan`, which holds the settings and the fault schedule of one simulated run.
 
-It can be saved, and reduced step by step.
+A plan is generated from a random seed, and can be saved as JSON. If a run fails, its plan can be simplified step by
+step to find a smaller example of the failure.
 """
 
 from __future__ import annotations
@@ -14,7 +15,10 @@ from typing import Any, NamedTuple
 from .clocks import DRIFT
 
 SERVER = -1
-"""The value of `Fault.on` for the server. Node n of a quorum is ``SERVER - n``, and hosts have their own number."""
+"""The number that identifies the first server as the target of a simulated fault (in `Fault.on`).
+
+Servers are numbered -1, -2, -3 and so on. Client machines are numbered 0, 1, 2 and so on.
+"""
 
 
 KEYS = "xyz"
@@ -22,9 +26,11 @@ KEYS = "xyz"
 
 
 class Fault(NamedTuple):
-    """A fault in a simulated run: its time, its kind, and the machine or server that it affects.
+    """A fault to inject into a simulated run. It starts at time ``at``, affects the machine ``on``,
+    and lasts ``for_s`` seconds.
 
-    ``size`` is a share, seconds or a rate, by the kind.
+    The meaning of ``size`` depends on ``kind``. For lost or duplicated messages, it is the fraction of messages
+    affected. For a clock jump, it is the jump in seconds. For clock drift, it is the clock's speed, where 1 is normal.
     """
 
     at: float
@@ -41,10 +47,11 @@ class Fault(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """All choices of one simulated run.
+    """The settings and the fault schedule of one simulated run.
 
-    If ``tame``, clocks and servers behave as the protocols assume, and every promise must hold. Otherwise only cells
-    (stored values) are protected.
+    If ``tame`` is true, clocks and servers behave as holdfast assumes, and all its guarantees must hold.
+    Otherwise faults such as clock jumps may give a lock two holders. Fenced values must still refuse
+    outdated writes in such a run.
     """
 
     protocol: str
@@ -58,21 +65,28 @@ class Plan:
     base_s: float
     nodes: int
     keys: int
-    """The number of locks. Each round takes one of them."""
+    """The number of different locks in the run. A client picks one at random each time it needs a lock."""
     tasks: int
-    """The number of tasks that share a host's rounds, so that its client has several claims at once."""
+    """The number of concurrent tasks that do the work on each machine. With several, one client has
+    several lock requests at once.
+    """
     tame: bool
     rates: tuple[float, ...]
-    """The rates of the hosts' clocks, and then those of the servers."""
+    """The speed of each machine's clock, where 1.0 is exact. The client machines come
+    first, followed by the servers.
+    """
     faults: tuple[Fault, ...]
 
     def but(self, **changes: Any) -> Plan:
-        """Return a copy of this plan with the given changes."""
+        """Return a copy of this object in which the fields given as keyword arguments are replaced."""
         return replace(self, **changes)
 
     @property
     def permits(self) -> tuple[int, int]:
-        """The number of permits of each semaphore, before and after it changes. In half of the runs it does not."""
+        """The number of permits of each simulated semaphore, as a pair: before and after the semaphore is resized.
+
+        In half of the runs there is no resizing, and the two numbers are equal.
+        """
         few = 2 + self.seed % 3
         return ((few, few), (few, few + 2), (few, few), (few + 2, few))[self.seed // 3 % 4]
 
@@ -82,12 +96,12 @@ class Plan:
         return max((fault.until for fault in self.faults), default=0.0)
 
     def dump(self) -> str:
-        """Return the plan as JSON."""
+        """Return these simulation settings as a JSON string, which `load` can read back."""
         return json.dumps(asdict(self))
 
     @classmethod
     def load(cls, text: str) -> Plan:
-        """Return the plan that `dump` has written."""
+        """Create the settings of a simulated run from a JSON string that `dump` returned."""
         fields = json.loads(text)
         fields["faults"] = tuple(Fault(*fault) for fault in fields["faults"])
         fields["rates"] = tuple(fields["rates"])
@@ -112,11 +126,15 @@ def make(
     wild_server_faults: Sequence[str],
     evictions: Sequence[str],
 ) -> Plan:
-    """Return the plan of a seed.
+    """Generate the settings and faults of one simulated run from the random seed ``seed``.
 
-    One in four plans is wild: clocks and servers break the rules that leases rely on. ``nodes`` and ``tasks`` are the
-    possible numbers of each, ``ttls_s`` the possible lengths of leases, and ``round_s`` the time of a round without its
-    work. Claims are evicted in some of the other plans.
+    The number of servers is picked from ``nodes``, the number of tasks per client from ``tasks``, and the lease TTL
+    from ``ttls_s``. Each client repeats its workload up to ``most_rounds`` times. ``round_s`` is how long one
+    repetition takes, not counting work and waiting.
+
+    Any run may have faults from ``server_faults``. One run in four may also have faults that make leases unsafe,
+    including those in ``wild_server_faults``. Some of the other runs have faults from ``evictions``, which remove
+    clients from locks by force.
     """
     random = Random(f"{protocol}:{seed}")
     servers = random.choice(nodes)
@@ -135,10 +153,12 @@ def make(
         kinds += [(kind, None) for kind in WILD] * 3
         kinds += [(kind, SERVER) for kind in wild_server_faults] * 3
     faults = [_fault(random, kinds, hosts, servers, lasts_s, ttl_s) for _ in range(count)]
-    # A server that lost its tokens continues from its wall clock, so that clock must not be set back.
+    # A server that has lost its data derives new fencing tokens from its wall clock. So that clock must not
+    # be set back in such a run.
     if any(fault.kind == "forget" for fault in faults):
         faults = [fault for fault in faults if not (fault.kind == "wall" and fault.on <= SERVER)]
-    if tame and faults and evictions:  # plans without faults stay without faults
+    if tame and faults and evictions:
+        # Add evictions only if there are other faults, so that some runs remain completely fault-free.
         faults += _evictions(Random(f"{protocol}:{seed}:evictions"), evictions, lasts_s, ttl_s)
     return Plan(
         protocol, seed, hosts, rounds, ttl_s, work_s, think_s,
@@ -149,14 +169,15 @@ def make(
 
 
 def _rate(random: Random) -> float:
-    """Return a random speed for a clock, within the limits on which leases rely."""
+    """Return a random speed for a healthy simulated clock, between ``1 - DRIFT`` and ``1 + DRIFT``."""
     return 1.0 + DRIFT * random.choice((0.0, -1.0, 1.0, random.uniform(-1, 1)))
 
 
 def _evictions(random: Random, kinds: Sequence[str], lasts_s: float, ttl_s: float) -> list[Fault]:
-    """Return up to three removals of clients from locks, as faults of a run.
+    """Return up to three random faults that each remove clients from a lock by force.
 
-    They have a random generator of their own. So a seed without them gives the same run as before there were any.
+    ``random`` should be a generator used only for this purpose. Adding these faults then does not change the other
+    random choices of the simulated run.
     """
     count = random.choice((0, 0, 0, random.randint(1, 3)))
     return [
@@ -168,7 +189,11 @@ def _evictions(random: Random, kinds: Sequence[str], lasts_s: float, ttl_s: floa
 def _fault(
     random: Random, kinds: Sequence[tuple[str, int | None]], hosts: int, nodes: int, lasts_s: float, ttl_s: float
 ) -> Fault:
-    """Return a random fault of one of these kinds."""
+    """Return a random fault for a simulated run with ``hosts`` client machines and ``nodes`` servers.
+
+    Each item of ``kinds`` is a fault's name and its target: `SERVER` for a server, or None for a client machine. The
+    fault starts within the first ``lasts_s`` seconds. Its duration is scaled to the lease TTL ``ttl_s``.
+    """
     kind, whom = random.choice(kinds)
     minority = (nodes - 1) // 2
     on = random.randrange(hosts) if whom is None else SERVER - random.randrange(minority if kind == "wipe" else nodes)

@@ -1,4 +1,7 @@
-"""The protocols that can be simulated, by name."""
+"""The table of workloads that the simulator can run, such as locks, semaphores and elections.
+
+Each is listed under its protocol name, which is used to select it on the command line.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,9 @@ PROTOCOLS = tuple(KINDS)
 
 
 def plan_of(protocol: str, seed: int) -> Plan:
-    """Return the plan of the simulated run that a seed stands for."""
+    """Generate the settings and faults for one simulated run of the workload ``protocol``,
+    from the random seed ``seed``.
+    """
     kind = KINDS[protocol]
     backend = kind.backend
     plan = make(

@@ -1,4 +1,4 @@
-"""The real quorum engine with simulated nodes, and a link that sends each node its requests."""
+"""Connects holdfast's real client code for majority-based locks to several simulated Redis servers."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 class _Address(NamedTuple):
-    """The address of a simulated server, of which only the text is used."""
+    """A stand-in for the address of a Redis server. It has only ``where``, the server's name, such as "node 0"."""
 
     where: str
 
@@ -40,7 +40,9 @@ ADDRESSES = cast(list[RedisTarget], [_Address(f"node {number}") for number in ra
 
 
 class SimulatedQuorumEngine(QuorumEngine):
-    """The engine of one simulated client for several independent servers, without real addresses."""
+    """The real client backend for majority-based locks, set up for use in the simulator.
+    It needs no Redis addresses.
+    """
 
     def __init__(self) -> None:
         self.identity = "quorum:simulated"
@@ -62,7 +64,9 @@ class _RoundReplies:
         self._wake: Wake | None = None
 
     def receive(self, node: int, reply: Any) -> None:
-        """Store a server's reply, and wake the waiting task if there are enough."""
+        """Store the reply of the server ``node``. Wake the waiting task once the replies so far
+        decide the request's outcome.
+        """
         if self.replies[node] is None:
             self.replies[node] = reply if isinstance(reply, Exception) else self._nodes.parse(reply)
             if self._wake is not None and self._round.enough(self.replies):
@@ -71,7 +75,9 @@ class _RoundReplies:
 
     @property
     def is_enough(self) -> bool:
-        """Whether the replies that have arrived are enough."""
+        """Whether the replies so far decide the request's outcome, so that the client need not
+        wait for the other servers.
+        """
         return self._round.enough(self.replies)
 
     def wait(self, wake: Wake) -> None:
@@ -92,7 +98,7 @@ class QuorumLink:
         self._request_routes = request_routes
         self._reply_routes = reply_routes
         self._nodes = QuorumNodes(ADDRESSES[: len(servers)], clock.now, random.random)
-        # For each server, its process to which there is a connection.
+        # For each server, the server process that this client is connected to, or None if it is not connected.
         self._connected: list[Process | None] = [None] * len(servers)
         self._runs: list[bytes] = [b""] * len(servers)
         self._connecting: set[int] = set()
@@ -102,7 +108,7 @@ class QuorumLink:
         self._resync: Callable[[], None] = lambda: None
         self._subscribed: set[int] = set()
 
-    # -- calls
+    # -- sending requests to the servers
 
     async def call(self, request: Request[T], timeout_s: float) -> T:
         return await self._call(request, self._clock.now() + timeout_s)
@@ -119,7 +125,10 @@ class QuorumLink:
         return replies
 
     async def _call(self, request: Request[T], until: float) -> T:
-        """Execute a request. Requests about the same attempt to acquire a lock run one after the other."""
+        """Execute ``request`` on the simulated servers, with the deadline ``until``.
+
+        Requests with the same ``claim_id`` belong to one lock acquisition, and run one at a time.
+        """
         body = request.body
         if not body.claim_id:
             return request.parse(await self._run(body.start, until))
@@ -137,7 +146,11 @@ class QuorumLink:
             self._scheduler.at(self._scheduler.now, self._process, self._start_next, body.claim_id)
 
     def _start_next(self, id: str) -> None:
-        """Let the next request about this attempt to acquire a lock begin."""
+        """Wake the next queued request that belongs to the lock acquisition ``id``.
+
+        The requests of one acquisition, such as acquire and release, run one at a time. This is
+        called when one has finished.
+        """
         waiting = self._queued[id]
         while waiting:
             wake = waiting.pop(0)
@@ -147,7 +160,10 @@ class QuorumLink:
         del self._queued[id]
 
     async def _run(self, make: Callable[[QuorumNodes], Operation[T]], until: float) -> T:
-        """Connect to the servers, and run an operation on them."""
+        """Connect to the simulated Redis servers, run the operation that ``make`` creates, and return its result.
+
+        ``until`` is the deadline.
+        """
         nodes = self._nodes
         await self._connect(until)
         operation = nodes.with_readmission(make, lambda: self._clock.now() >= until)
@@ -173,7 +189,9 @@ class QuorumLink:
         return replies.replies
 
     def _send(self, number: int, script: Script, keys: list[bytes], args: list[bytes], replies: _RoundReplies) -> None:
-        """Send a script call to one simulated server."""
+        """Ask the simulated Redis server with index ``number`` to run a Lua script. Its reply or
+        error is added to ``replies``.
+        """
         server, process = self._servers[number], self._connected[number]
         if process is None:
             replies.receive(number, self._nodes.all[number].error)
@@ -188,7 +206,11 @@ class QuorumLink:
     # -- connections
 
     async def _connect(self, until: float) -> None:
-        """Connect to the missing servers. Return once a majority is connected and no other is expected soon."""
+        """Open connections to the simulated servers that are not connected, waiting at most
+        until the deadline ``until``.
+
+        Once a majority is connected, the remaining servers get only a short grace period.
+        """
         nodes = self._nodes
         missing = [number for number, process in enumerate(self._connected) if process is None or process.dead]
         if not missing:
@@ -254,7 +276,10 @@ class QuorumLink:
         return new
 
     async def _subscribe(self, number: int) -> None:
-        """Subscribe to the notifications of a server, however often that fails, and then check what was missed."""
+        """Subscribe to notifications from the simulated server with index ``number``, retrying until that succeeds.
+
+        Then tell the client to recheck its locks, since it may have missed notifications.
+        """
         server, pause_s = self._servers[number], 0.05
         channel = f"{CHANNELS}{self.inbox}".encode()
         while True:
@@ -273,7 +298,11 @@ class QuorumLink:
         self._resync()
 
     def connection_lost(self, number: int, noticed_in_s: float) -> None:
-        """Plan to subscribe again after a lost connection, when the client has noticed the loss."""
+        """Handle a broken connection to the simulated server with index ``number``.
+
+        The client notices the break after ``noticed_in_s`` seconds, and then subscribes to the
+        server's notifications again.
+        """
         self._scheduler.at(self._scheduler.now + noticed_in_s, self._process, self._start_subscribing, number)
 
     def _start_subscribing(self, number: int) -> None:
@@ -281,13 +310,18 @@ class QuorumLink:
         Task(self._scheduler, self._process, self._subscribe(number))
 
     def publish_from(self, number: int, text: str) -> None:
-        """Send a notification from a server to this client."""
+        """Send the notification ``text`` to this client over the simulated network. ``number`` is the
+        index of the sending server.
+        """
         kind = ADMITTED if text[0] == "a" else WANTED
         assert self._votes is not None
         self._reply_routes[number].carry(self._process, self._receive_signal, (number, Signal(kind, text[1:])))
 
     def _receive_signal(self, said: tuple[int, Signal]) -> None:
-        """Count a notification from a server. The client is woken when enough servers have sent it."""
+        """Handle an incoming notification. ``said`` is the index of the sending server, and the notification itself.
+
+        A "lock is free" notification wakes the client only after a majority of the servers has sent it.
+        """
         assert self._votes is not None
         self._votes.receive(*said)
 

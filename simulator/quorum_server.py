@@ -1,4 +1,7 @@
-"""The server of one simulated node of a quorum."""
+"""Simulates the process of one Redis server in a quorum: its clock, its connections and its restarts.
+
+The server's data and scripts are simulated in the module `node`.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +45,10 @@ class QuorumServer:
         self.start()
 
     def _time(self) -> float:
-        """Return the server's wall clock, by which its leases expire. No fault sets this clock."""
+        """Return the simulated server's Unix time, which decides when its leases expire.
+
+        It is derived from the monotonic clock, so simulated changes to the wall clock do not affect it.
+        """
         return EPOCH_S + self.clock.now()
 
     def start(self) -> None:
@@ -77,12 +83,15 @@ class QuorumServer:
         route.carry(process, receive, self.node.do(script, keys, args))
 
     def serve_hello(self, call: tuple[Route, Process, Callable[[Any], object]]) -> None:
-        """Reply to a new connection with the id of the server process."""
+        """Answer a client's new connection with the server's run id, which changes with each restart.
+
+        ``call`` holds the network route back to the client, the client's process, and the callback for the reply.
+        """
         route, process, receive = call
         route.carry(process, receive, self.node.run)
 
     def status(self) -> Iterator[tuple[str, str, int]]:
-        """Yield for each held lock its address, and the id and token of its holder."""
+        """Yield a tuple (lock name, holder's id, fencing token) for each lock that is held on this simulated server."""
         for key, turnstile in self.node.turnstiles.items():
             held = turnstile.held
             if held is not None and held.ends > self._time() * 1000:

@@ -1,4 +1,4 @@
-"""Run many seeds on all cores, and count the results."""
+"""Runs many simulations in parallel on all CPU cores, one per random seed, and adds up their results."""
 
 from __future__ import annotations
 
@@ -22,15 +22,17 @@ from .protocols import plan_of
 from .simulation import quiet, run
 
 CHUNK = 100
-"""The number of seeds that a process runs at a time."""
+"""The number of simulation runs that a worker process is given in one batch."""
 
 KEPT = 20
-"""The number of failing seeds that are kept for each protocol. All are counted."""
+"""The most failed simulation runs whose details are kept for each protocol. Further failures are only counted."""
 
 
 @dataclass(slots=True)
 class Tally:
-    """How many seeds of one protocol were simulated, and with which results."""
+    """The totals of many simulation runs of one workload, such as "lock" or "election". Each
+    run has its own random seed.
+    """
 
     protocol: str
     first: int
@@ -44,10 +46,10 @@ class Tally:
     cpu_s: float = 0.0
     failed: int = 0
     failures: list[tuple[int, str]] = field(default_factory=list[tuple[int, str]])
-    """Failing seeds, each with its first violation."""
+    """The failed simulation runs, each as its random seed and a description of the first guarantee that it broke."""
 
     def add(self, other: Tally) -> None:
-        """Add the counts of other seeds."""
+        """Add the totals and failures of the simulation runs in ``other`` to this tally."""
         self.seeds += other.seeds
         self.acquisitions += other.acquisitions
         self.checked += other.checked
@@ -60,7 +62,10 @@ class Tally:
 
 
 def count(protocol: str, seeds: Sequence[int]) -> Tally:
-    """Simulate these seeds in this process, and return the results."""
+    """Simulate the workload ``protocol`` once for each random seed in ``seeds``, and return the totals.
+
+    All runs take place in the current process.
+    """
     tally = Tally(protocol, seeds[0], seeds[-1])
     began_s = time.process_time()
     with quiet():
@@ -72,7 +77,7 @@ def count(protocol: str, seeds: Sequence[int]) -> Tally:
 
 
 def _count(tally: Tally, plan: Plan) -> None:
-    """Simulate one run, and add its results."""
+    """Simulate the run that ``plan`` describes, and add its results to the totals in ``tally``."""
     outcome = run(plan)
     tally.seeds += 1
     tally.acquisitions += outcome.acquisitions
@@ -89,9 +94,10 @@ def _count(tally: Tally, plan: Plan) -> None:
 def count_all(
     protocols: Sequence[str], seeds: range, jobs: int, tell: Callable[[dict[str, Tally]], object]
 ) -> dict[str, Tally]:
-    """Simulate all seeds of all protocols in ``jobs`` processes, and return the results.
+    """Simulate each workload in ``protocols`` once per random seed, using ``jobs`` processes.
+    Return each workload's totals.
 
-    ``tell`` is called with the results so far. After Ctrl-C, those of the finished seeds are returned.
+    ``tell`` is called regularly with the totals so far. After Ctrl-C, the totals so far are returned.
     """
     tallies = {protocol: Tally(protocol, seeds[0], seeds[-1]) for protocol in protocols}
     with contextlib.suppress(KeyboardInterrupt):
@@ -102,8 +108,8 @@ def count_all(
 
 
 def _counted(protocols: Sequence[str], seeds: range, jobs: int) -> Iterator[Tally]:
-    """Yield the results of each group of seeds as soon as it is finished."""
-    # The protocols take turns, so that an interrupted run has done about as many seeds of each.
+    """Run the simulations in batches, and yield the totals of each batch as soon as it finishes."""
+    # Alternate between the items of `protocols`. After Ctrl-C, each has then been simulated about equally often.
     chunks = [(protocol, seeds[at : at + CHUNK]) for at in range(0, len(seeds), CHUNK) for protocol in protocols]
     if jobs == 1 or len(chunks) == 1:
         yield from (count(*chunk) for chunk in chunks)

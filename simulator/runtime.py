@@ -60,7 +60,10 @@ _UNSHARED = contextlib.nullcontext()
 
 
 class SimulatedRuntime:
-    """The time, requests and background work of one simulated process, which holdfast's own code uses."""
+    """Gives holdfast's client code a clock, a way to send requests, and background tasks inside one simulated process.
+
+    It takes the place of the real runtime, which uses threads or asyncio.
+    """
 
     def __init__(self, scheduler: Scheduler, process: Process, clock: Clock, link: Link, random: Random) -> None:
         self.link = link
@@ -103,7 +106,10 @@ class SimulatedRuntime:
         return mailbox.signals.popleft() if mailbox.signals else None
 
     async def shield(self, cleanup: Coroutine[Any, Any, None], timeout_s: float) -> None:
-        """Run ``cleanup`` in a task of its own, and wait for it. An interruption of the caller is raised afterwards."""
+        """Run ``cleanup`` in a separate task, and wait up to ``timeout_s`` seconds for it to finish.
+
+        If the calling task is interrupted meanwhile, it keeps waiting. The exception is raised when the wait is over.
+        """
         task = self.spawn(cleanup, "cleanup")
         until = self.now() + timeout_s
         interrupt: BaseException | None = None

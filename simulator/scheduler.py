@@ -13,11 +13,14 @@ from random import Random
 from typing import Any
 
 Act = Callable[[Any], object]
-"""An action of the scheduler, called with one argument."""
+"""A callback that the simulator runs at a scheduled time. It receives the ``arg`` that was passed to `Scheduler.at`."""
 
 
 MOST_STEPS = 200_000
-"""The limit of actions in one run. A normal run has some hundreds."""
+"""The most scheduled callbacks that a simulated run may execute before it counts as an endless loop.
+
+A normal run executes a few hundred.
+"""
 
 
 class Endless(Exception):
@@ -35,7 +38,8 @@ class Process:
 
     def __init__(self) -> None:
         self.dead = False
-        self.backlog: list[tuple[Act, Any]] | None = None  # the actions that wait while it is paused
+        # The callbacks that became due while this process was paused. None if the process is not paused.
+        self.backlog: list[tuple[Act, Any]] | None = None
         self.tasks: dict[Task, None] = {}
 
 
@@ -62,18 +66,23 @@ class Scheduler:
         return task
 
     async def rest(self, delay_s: float) -> None:
-        """Let the running task sleep by the simulation's own time, not by the clock of its machine."""
+        """Make the running task sleep for ``delay_s`` seconds of simulated time. Drift of its
+        machine's clock has no effect.
+        """
         task = self.task
         self.at(self.now + delay_s, task.process, Wake(task))
         await suspended()
 
     def at(self, when: float, process: Process | None, act: Act, arg: Any = None) -> None:
-        """Plan an action of a simulated process for a time."""
+        """Schedule the call ``act(arg)`` to run in ``process`` at the simulated time ``when``."""
         self._number = number = self._number + 1
         heappush(self._due, (when, number, process, act, arg))
 
     def run(self, until: float) -> None:
-        """Run all planned actions until a time, or until `stopped` is set or none is left."""
+        """Run the scheduled callbacks in order, up to the simulated time ``until``.
+
+        Return earlier if `stopped` is set or no callbacks are left.
+        """
         due, pop, left = self._due, heappop, MOST_STEPS
         while due and not self.stopped:
             when, number, process, act, arg = pop(due)
@@ -101,7 +110,10 @@ class Scheduler:
             process.backlog = []
 
     def resume(self, process: Process, random: Random) -> None:
-        """Run the actions that were held back. Their order is random, as that of threads after a pause."""
+        """Resume a paused simulated process, and run the callbacks that became due during the pause.
+
+        They run in random order, because real threads also wake up in no fixed order.
+        """
         backlog, process.backlog = process.backlog, None
         if backlog and not process.dead:
             random.shuffle(backlog)
@@ -109,9 +121,9 @@ class Scheduler:
                 self.at(self.now, process, act, arg)
 
     def kill(self, process: Process) -> None:
-        """End a simulated process.
+        """Kill a simulated process, and close the coroutines of all its tasks.
 
-        Its tasks are closed, and `Dead` is raised where their cleanup would wait.
+        Their ``finally`` blocks still run, but any attempt to wait in them raises `Dead`.
         """
         process.dead = True
         process.backlog = None
@@ -140,7 +152,11 @@ class Wake:
 
 @types.coroutine
 def suspended() -> Generator[None, Any, Any]:
-    """Suspend the running task until its latest `Wake` is called, and return the result."""
+    """Suspend the running task until it is woken.
+
+    The task must first create a `Wake` callback. Calling ``wake(value)`` resumes the task, and this
+    function then returns ``value``.
+    """
     return (yield)
 
 

@@ -1,4 +1,4 @@
-"""A simulated server with the state of the memory engine, and the connections of its clients."""
+"""A simulated lock server that keeps its data in memory, and the connections of its clients."""
 
 from __future__ import annotations
 
@@ -20,17 +20,19 @@ from .scheduler import Process, Scheduler, Task, Wake, suspended
 T = TypeVar("T")
 
 RETRY_S, RETRY_MOST_S = 0.1, 1.0
-"""The first and the longest pause before a client tries to connect for signals again."""
+"""The initial and the maximum pause, in seconds, between a client's attempts to resubscribe to
+the server's notifications.
+"""
 
 NOTICED_S = 0.5
-"""The typical time until a client notices that its connection for signals is broken."""
+"""The average time in seconds until a simulated client notices that its connection for notifications is broken."""
 
 REFUSED_S = 0.001
 """How soon a machine without a running server refuses a connection."""
 
 
 class Failure:
-    """The result of a call that raises an error."""
+    """An error reply from a simulated server. It wraps the exception that the client is to raise."""
 
     __slots__ = ("error",)
 
@@ -94,7 +96,10 @@ class MemoryServer:
             self.process = Process()
 
     def forget(self) -> None:
-        """Delete all locks. Cells (stored values) are kept, as if they were stored elsewhere."""
+        """Simulate data loss by deleting all locks and resetting the fencing token counter.
+
+        The values that the locks protect are kept. They stand for data in a separate database, which has not failed.
+        """
         engine = self.engine
         engine.last_token = 0
         engine.queues.clear()
@@ -143,7 +148,10 @@ class MemoryLink:
         ]
 
     async def _send(self, op: str, do: Callable[[], Any], timeout_s: float) -> Any:
-        """Send a request and wait for the result. Raises `OutcomeUnknown` if there is none in time."""
+        """Send a request to the simulated server, which executes it by calling ``do``. Return the result.
+
+        Raises `OutcomeUnknown` if no reply arrives within ``timeout_s``. ``op`` names the request in that error.
+        """
         scheduler, process, request_route, server = self._scheduler, self._process, self.request_route, self._server
         wake = Wake(scheduler.task)
         serving = server.process
@@ -164,7 +172,7 @@ class MemoryLink:
             raise OutcomeUnknown(f"no answer to {op} within {timeout_s:.3f} s")
         return outcome
 
-    # -- signals
+    # -- notifications from the server to this client
 
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
         if self._deliver is not None:
@@ -185,24 +193,31 @@ class MemoryLink:
         self._server.engine.watchers.get(turnstile.address, set()).discard(self.inbox)
 
     def _subscribe(self, deliver: Deliver) -> bool:
-        """Let the server send notifications to this client from now on."""
+        """Register this client for notifications on the simulated server. Each one will be passed
+        to the callback ``deliver``.
+        """
         self._server.engine.inboxes[self.inbox] = partial(self._publish, deliver)
         return True
 
     def _publish(self, deliver: Deliver, signal: Signal) -> None:
-        """Send a notification from the server to this client."""
+        """Send the notification ``signal`` over the simulated network. On arrival, it is passed to the
+        client's callback ``deliver``.
+        """
         self.reply_route.carry(self._process, deliver, signal)
         if self.reply_route.is_doubled():
             self.reply_route.carry(self._process, deliver, signal)
 
     def _watch(self, addresses: Sequence[str]) -> bool:
-        """Let the server notify this client whenever one of these queues changes."""
+        """Subscribe this client to changes in the holders and waiters of each lock in ``addresses``."""
         for address in addresses:
             self._server.engine.watchers.setdefault(address, set()).add(self.inbox)
         return True
 
     def connection_lost(self, noticed_in_s: float) -> None:
-        """Plan a new connection for notifications, when the client has noticed the loss of the old one."""
+        """Handle a break of the simulated connection on which this client receives notifications.
+
+        The client notices the break after ``noticed_in_s`` seconds, and then starts to reconnect.
+        """
         if self._process.dead:
             self._server.links.pop(self, None)
         elif not self._reconnecting:
@@ -214,9 +229,12 @@ class MemoryLink:
         Task(self._scheduler, self._process, self._reconnect())
 
     async def _reconnect(self) -> None:
-        """Connect for notifications, however often that fails, and then check what was missed."""
+        """Subscribe to the simulated server's notifications again, retrying until that succeeds.
+
+        Then tell the client to recheck its locks, since it may have missed notifications.
+        """
         assert self._deliver is not None
-        self._reconnecting = False  # a further break starts a task of its own
+        self._reconnecting = False  # If the connection breaks again from here on, a new task is started to reconnect.
         pause_s = RETRY_S
         while True:
             try:

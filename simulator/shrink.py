@@ -1,4 +1,6 @@
-"""Reduce a failing plan: leave out faults and hosts as long as the plan still fails."""
+"""Simplifies a failing simulator test scenario (a plan), by removing faults and machines for
+as long as it still fails.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +9,7 @@ from collections.abc import Callable, Iterator
 from .plan import Plan
 
 MOST_RUNS = 400
-"""How many smaller plans are tried at most."""
+"""The maximum number of simulations that are run while searching for a simpler version of a failing test scenario."""
 
 
 def shrink(plan: Plan, fails: Callable[[Plan], bool]) -> Plan:
@@ -27,7 +29,10 @@ def shrink(plan: Plan, fails: Callable[[Plan], bool]) -> Plan:
 
 
 def _smaller(plan: Plan) -> Iterator[Plan]:
-    """Yield simpler versions of a plan, the simplest first."""
+    """Yield simpler variants of the test scenario ``plan``, such as ones with fewer faults or fewer machines.
+
+    The biggest simplifications come first.
+    """
     faults = plan.faults
     for size in _halves(len(faults)):
         for start in range(0, len(faults), size):
@@ -52,7 +57,7 @@ def _smaller(plan: Plan) -> Iterator[Plan]:
 
 
 def _halves(size: int) -> Iterator[int]:
-    """Yield a number, its half, a quarter, and so on down to 1."""
+    """Yield ``size``, and then keep halving it, rounding down. For example, 10 gives 10, 5, 2, 1."""
     while size:
         yield size
         size //= 2

@@ -39,7 +39,7 @@ class Outcome:
 
     @property
     def ok(self) -> bool:
-        """Whether all checkers found everything right."""
+        """Whether the simulation passed, meaning that no check found a violated guarantee."""
         return all(verdict.ok for verdict in self.verdicts)
 
     @property
@@ -56,7 +56,10 @@ class Outcome:
 
 
 class Simulation:
-    """One simulated run of a workload, with the faults of a plan."""
+    """One simulated test run, in which clients use holdfast while faults are injected.
+
+    ``workload`` defines what the clients do. ``plan`` says which faults happen, and when.
+    """
 
     def __init__(self, plan: Plan, workload: Workload) -> None:
         self.plan = plan
@@ -69,10 +72,13 @@ class Simulation:
         ]
         self.nemesis = Nemesis(environment, self.hosts, self.backend)
         self.zombies = Verdict("zombies")
-        """Whether claims disappear once their release is confirmed."""
+        """The result of the check that no lock stays on the server after the server has confirmed its release."""
 
     def run(self) -> Outcome:
-        """Carry out the plan, let the hosts finish without faults, and check the events."""
+        """Run the simulation, and return its event log together with any violated guarantees.
+
+        The simulated clients first work while faults are injected. They then get time to finish without faults.
+        """
         plan, environment, scheduler = self.plan, self.environment, self.environment.scheduler
         environment.note(
             "start", version=VERSION, workload=plan.protocol, engine=self.backend.name, seed=plan.seed,
@@ -104,13 +110,14 @@ class Simulation:
         plan, events = self.plan, by_time(self.environment.events)
         judged = self.workload.judge(plan, evicted.forgiven(events))
         verdicts += [*judged, orphans.check(events), self.zombies, self.environment.tokens]
-        # A server that loses its disk may forget that a client was evicted.
+        # Check that no client got a lock after being evicted from its queue. Skip this check if a server's disk was
+        # wiped, because the server may then have forgotten the eviction.
         if plan.tame and not any(fault.kind == "wipe" for fault in plan.faults):
             verdicts.append(evicted.check(events))
         return Outcome(plan, events, verdicts, ended, self.nemesis.done)
 
     def _probe(self, _: None) -> None:
-        """Look for locks that are still stored after their release, now and again after each half of a lease."""
+        """Check that no released lock is still on the server, and schedule the next such check in half a lease TTL."""
         self._find_zombies()
         scheduler = self.environment.scheduler
         scheduler.at(scheduler.now + self.plan.ttl_s / 2, None, self._probe)
@@ -131,7 +138,8 @@ class Simulation:
         self._find_zombies()
         environment, scheduler = self.environment, self.environment.scheduler
         found: dict[str, list[int]] = {}
-        # A delayed request of a dead process may have acquired a lock just now. That lock expires after one lease.
+        # A dead process's delayed request may have acquired a lock just now. Wait for two lease TTLs, so that such a
+        # lock has expired and is not reported.
         if before := set(self.backend.status()):
             scheduler.run(scheduler.now + 2 * self.plan.ttl_s)
         for address, claim_id, token in self.backend.status():
@@ -143,10 +151,10 @@ class Simulation:
 
 @contextlib.contextmanager
 def quiet() -> Generator[None]:
-    """Suppress holdfast's log messages and automatic garbage collection in this block.
+    """Turn off holdfast's logging and Python's automatic garbage collection while a simulation runs in this block.
 
-    The faults cause thousands of warnings. Garbage collection could release a lease at a different moment in each
-    process, and a seed would not give the same run.
+    Injected faults would otherwise log thousands of warnings. Garbage collection can release a lease at an
+    unpredictable moment, which would make simulations impossible to reproduce.
     """
     logger = logging.getLogger("holdfast")
     level, collects = logger.level, gc.isenabled()
@@ -161,6 +169,9 @@ def quiet() -> Generator[None]:
 
 
 def run(plan: Plan, workload: Workload | None = None) -> Outcome:
-    """Carry out a plan, with the workload that it names by default."""
+    """Simulate the test scenario ``plan``, and return the results.
+
+    ``workload`` defines what the simulated clients do. If it is None, the workload named by ``plan.protocol`` is used.
+    """
     with quiet():
         return Simulation(plan, workload or KINDS[plan.protocol]()).run()

@@ -1,4 +1,8 @@
-"""The workload with sticky locks: the tasks of a host share the lease that their client keeps."""
+"""A simulator workload that tests locks with ``sticky=True``.
+
+A client keeps such a lock after the application is done with it. The client's tasks can then reuse the lock
+without asking the server.
+"""
 
 from __future__ import annotations
 
@@ -16,22 +20,32 @@ from .workload import Workload
 
 
 class Lease(StickyBase, LeaseBase):
-    """What a task gets for one use of a sticky lock, whose lease its client keeps."""
+    """A simulated task's handle on a lock with ``sticky=True``.
+
+    The handle is valid for one critical section. The client may keep the lock on the server for longer, to reuse it.
+    """
 
     __slots__ = ()
 
     def end_use(self) -> ClaimState | None:
-        """End the use of the lock. Return what has to be released, if anything."""
+        """End this task's critical section.
+
+        Return the state of the lease if the caller must now release it on the server. Return None if there is nothing
+        to release, for example because the client keeps the lock for reuse.
+        """
         return self._end_use()
 
 
 class Sticky(Workload):
-    """A simulated workload in which the tasks of a client use one kept lease in turns."""
+    """A simulator workload for locks with ``sticky=True``, which a client keeps on the server for reuse.
+
+    Each client has two tasks that take turns holding the lock.
+    """
 
     protocol = "sticky"
     fair = False
     tasks = (2,)
-    closes = 1.0  # otherwise the client would keep its leases
+    closes = 1.0  # Close each client at the end with probability 1, because an open client would keep its sticky locks.
 
     async def round(self, host: Host) -> bool:
         plan, random, sticky_leases = host.plan, host.random.random, host.session.sticky_leases
@@ -47,7 +61,8 @@ class Sticky(Workload):
         except (HoldfastError, Interrupted) as trouble:
             host.note("gave_up", key=turnstile.address, id=id, why=type(trouble).__name__)
             return False
-        held = host.own(id, turnstile.address, use.claim_state, lease, token=False)  # several uses share one token
+        # A sticky lock keeps the same fencing token when it is reused, so leave the token out of the event log.
+        held = host.own(id, turnstile.address, use.claim_state, lease, token=False)
         await read_modify_write(host, held)
         host.write_lost(held)
         try:

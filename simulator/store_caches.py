@@ -1,4 +1,4 @@
-"""The workload with a cache, and the checks of what it returns."""
+"""A simulator workload that uses the replicated store as a cache, and checks that reads return valid, recent values."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from .stores import Store, change_nodes, new_value, read, write
 
 
 class StoreCache(Store):
-    """A simulated workload with a cache on several servers.
+    """A simulator workload in which clients read and write a cache that is spread over several servers.
 
-    Every value that is read must have been written. If no data was lost, a value may be outdated by a few seconds at
-    most.
+    It checks that reads return only values that some client wrote. In runs where no server loses data, it also checks
+    that values are at most a few seconds out of date.
     """
 
     protocol = "store-cache"
@@ -26,9 +26,11 @@ class StoreCache(Store):
 
     @classmethod
     def fitted(cls, plan: Plan) -> Plan:
-        """Return the plan, in every second run without faults that lose data.
+        """Adapt the test scenario ``plan`` so that reads can be checked for outdated values. That check
+        only works if no data is lost.
 
-        Only without such faults can the checker find outdated values.
+        If the plan's seed is even, remove the faults that can lose data, lengthen the others, and make the network
+        fast. If it is odd, return the plan unchanged.
         """
         if plan.seed % 2:
             return plan
@@ -38,7 +40,8 @@ class StoreCache(Store):
 
     async def operate(self, host: Host, key: str, chance: float) -> None:
         if not host.plan.seed % 2:
-            chance = min(chance, 0.9)  # the nodes do not change in these runs
+            # Runs with an even seed must not add or remove nodes, so stay out of the change_nodes branch below.
+            chance = min(chance, 0.9)
         if chance < 0.5:
             await read(host, key)
         elif chance < 0.95:
@@ -67,21 +70,29 @@ def check_values(events: list[Event]) -> Verdict:
 
 
 STALE_S = 5.0
-"""The longest time for which a cache may return an outdated value, even if a node refused the new one."""
+"""For how many seconds a cache may still return a value after it was overwritten.
+
+The limit holds even if a node refused the write, and so still has the old value.
+"""
 
 
 LOSES_NOTHING = {"refuse", "interrupt", "wall"}
-"""Faults that lose no write that a node has accepted, and no request to a node."""
+"""The kinds of simulated faults that lose no data. Every request still reaches its node, and nodes
+keep what they have stored.
+"""
 
 
 QUICK_S = 0.001
-"""The shortest delay of a network on which all messages arrive within `STALE_S`."""
+"""The highest base latency, in seconds, that the simulated network may have in tests that need fast replies.
+
+With this setting, even unusually slow messages arrive within `STALE_S` seconds.
+"""
 
 
 def check_freshness(plan: Plan, events: list[Event]) -> Verdict:
-    """Check that no read returns a value that was replaced more than `STALE_S` seconds before.
+    """Check that no read from the cache returned a value that had been overwritten for more than `STALE_S` seconds.
 
-    Version stamps tell which write is later.
+    The version numbers of the values show which of two writes is newer.
     """
     verdict = Verdict("fresh")
     if plan.seed % 2:

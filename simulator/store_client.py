@@ -1,4 +1,8 @@
-"""The client of a simulated store. Its protocol, health checks and maintenance are the real ones."""
+"""A simulated client of the replicated store.
+
+Only the network and the clock are simulated. Reads, writes, health checks and maintenance use
+holdfast's production code.
+"""
 
 from __future__ import annotations
 
@@ -26,15 +30,20 @@ T = TypeVar("T")
 
 
 REFUSED_S = 0.001
-"""How soon a machine without a running server refuses a connection."""
+"""The simulated delay, in seconds, before a client gets "connection refused" from a stopped server."""
 
 
 STEP_S = 10.0
-"""How long one operation of the background work may take."""
+"""The timeout, in seconds, for one operation of the store's background maintenance, such as
+copying data between nodes.
+"""
 
 
 class MapCell:
-    """The stored list of a store's nodes. Only the last client that has opened it can change it."""
+    """A simulated shared record that lists the nodes of a store.
+
+    A client must open the record before writing to it. Doing so takes write access away from all earlier clients.
+    """
 
     def __init__(self, map: StoreMap) -> None:
         self.map = map
@@ -42,7 +51,9 @@ class MapCell:
 
 
 class _RoundWaiter:
-    """A request to several simulated servers, and the task that waits for the answers."""
+    """A collector for the replies from several simulated servers. It wakes the waiting
+    task whenever a reply arrives.
+    """
 
     __slots__ = ("progress", "wake")
 
@@ -58,9 +69,10 @@ class _RoundWaiter:
 
 
 class StoreClient:
-    """A simulated client of a store, in one process.
+    """A simulated process's client for the replicated store.
 
-    It runs operations on the nodes, and gives access to the background maintenance.
+    It sends reads and writes to the store's nodes. Its attribute ``maintainer`` does background work, such as
+    restoring a node's lost data.
     """
 
     def __init__(
@@ -82,10 +94,13 @@ class StoreClient:
         self.registers = RegisterProtocol(map, self.health, wall_ms=self._time.now_ms, random=random.random)
         self.maintainer = StoreMaintainer(self)
 
-    # -- operations
+    # -- running reads and writes on the store's nodes
 
     async def run(self, operation: Operation[T], within_s: float) -> T:
-        """Run an operation on the store's nodes, and return its result."""
+        """Run ``operation``, such as a read or a write, on the store's nodes, and return its result.
+
+        Wait for the nodes' replies for at most ``within_s`` seconds in total.
+        """
         until = self.now() + within_s
         try:
             step = next(operation)
@@ -99,7 +114,10 @@ class StoreClient:
             return done.value  # type: ignore[no-any-return]
 
     async def _exchange(self, round: Round, until: float) -> dict[str, Any]:
-        """Send requests to several nodes, and wait until enough have answered or the time is over."""
+        """Send a batch of requests, ``round``, to several nodes of the store, and return their replies by node name.
+
+        Wait until the batch has as many replies as it needs, such as a quorum, or until the deadline ``until``.
+        """
         progress = RoundProgress(round, self.health, until)
         waiter = _RoundWaiter(progress)
         self._send(round.requests, waiter)
@@ -116,7 +134,9 @@ class StoreClient:
         return progress.answers
 
     def _send(self, requests: NodeRequests, waiter: _RoundWaiter) -> None:
-        """Send requests to the nodes."""
+        """Send ``requests``, which are grouped by node name, over the simulated network.
+        ``waiter`` collects the replies.
+        """
         for name, some in requests.items():
             waiter.progress.sent(name)
             server, number = self._servers[name], self._numbers[name]
@@ -128,13 +148,18 @@ class StoreClient:
             self._request_routes[number].carry(server.process, server.serve, call)
 
     def _refused(self, name: str, waiter: _RoundWaiter) -> None:
-        """Record the error that a node's machine has no running server."""
+        """Handle a refused connection to the stopped node ``name``.
+
+        Mark the node as failed. Pass an `Unavailable` error to ``waiter``, which collects the nodes' replies.
+        """
         trouble = Unavailable(f"node {name} refused the connection")
         self.health.failed(name, trouble)
         waiter.receive(name, trouble)
 
     def _answered(self, name: str, waiter: _RoundWaiter, answer: Any) -> None:
-        """Record the answer of a node."""
+        """Handle the reply of the node ``name`` to a request. Pass it to ``waiter``, which
+        collects the nodes' replies.
+        """
         self._unanswered_since.pop(name, None)
         if isinstance(answer, HoldfastError):
             self.health.refused_write(name)
@@ -145,7 +170,7 @@ class StoreClient:
         assert task is not None
         return Wake(task)
 
-    # -- access for background work
+    # -- methods that the store's background maintenance calls
 
     @property
     def map(self) -> StoreMap:
@@ -176,7 +201,7 @@ class StoreClient:
     def open_map_cell(self) -> OpenedMapCell:
         return OpenedMapCell(self, self._cell)
 
-    # -- methods of other links, which a store does not have
+    # -- Connections to lock servers have the methods below. A store has no locks, so here they raise an error.
 
     async def _unsupported(self, *_: Any) -> Any:
         raise Unsupported("nodes of a store have no locks")
@@ -185,9 +210,9 @@ class StoreClient:
 
 
 class OpenedMapCell:
-    """The stored list of a store's nodes, opened by a client that wants to change the nodes.
+    """A client's write handle for the record that lists a store's nodes.
 
-    If another client opens the list later, this one cannot change it any more.
+    The handle stops working as soon as another client opens the same record.
     """
 
     def __init__(self, client: StoreClient, cell: MapCell) -> None:
@@ -197,7 +222,9 @@ class OpenedMapCell:
         self.map = cell.map
 
     async def write(self, map: StoreMap, progress: ChangeProgress | None = None) -> None:
-        """Store a new list of nodes. Raises `StaleToken` if another client has opened the list since."""
+        """Save ``map`` as the store's new list of nodes. Raises `StaleToken` if another client
+        has taken over write access.
+        """
         await self._client.sleep(0.001 * (1 + self._client.random()))
         if self._cell.opened != self._opened:
             raise StaleToken("another client has opened the map")

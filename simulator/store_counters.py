@@ -1,4 +1,6 @@
-"""The workloads in which clients count in a store, and the check that no count is lost."""
+"""Simulator workloads in which clients increment counters in the replicated store, with a check
+that no increment is lost.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +19,11 @@ from .store_nodes import CacheNodes, StoreNodes
 from .stores import WITHIN_S, client_of, read, recorded
 
 OF_CLIENTS = {"interrupt", "wall", "pause", "kill"}
-"""Faults of clients. A cache promises atomic changes as long as its nodes answer."""
+"""The kinds of simulated faults that affect only clients.
+
+The test of counters in a cache injects only these, because a cache guarantees atomic updates
+only while its nodes answer.
+"""
 
 
 class ReliableNodes(CacheNodes):
@@ -28,9 +34,10 @@ class ReliableNodes(CacheNodes):
 
 
 class StoreCounter(StoreCache):
-    """The workload in which clients add 1 to numbers in a cache, at the same time.
+    """A simulator workload in which clients concurrently increment counters in a cache.
 
-    Every value that `update` returns is returned once, and the last value is the number of successful calls.
+    It checks that no two increments of a counter return the same value. It also checks that the final value equals the
+    number of successful increments.
     """
 
     protocol = "store-counter"
@@ -38,7 +45,10 @@ class StoreCounter(StoreCache):
 
     @classmethod
     def fitted(cls, plan: Plan) -> Plan:
-        """Return the plan without the faults of the network, on which no answer takes a second."""
+        """Adapt the test scenario ``plan`` to counters in a cache, which need nodes that always answer.
+
+        Keep only the faults that affect clients. Make the network so fast that every reply takes less than a second.
+        """
         faults = tuple(fault for fault in plan.faults if fault.kind in OF_CLIENTS)
         return plan.but(faults=faults, base_s=min(plan.base_s, QUICK_S))
 
@@ -53,7 +63,10 @@ class StoreCounter(StoreCache):
 
 
 class StrictCounter(StoreCounter):
-    """The same in a strict store, whose nodes fail, lose data and refuse writes."""
+    """A simulator workload in which clients concurrently increment counters in a store with majority quorums.
+
+    No increment may be lost, even though nodes fail, lose data and refuse writes.
+    """
 
     protocol = "strict-counter"
     backend = StoreNodes
@@ -64,7 +77,9 @@ class StrictCounter(StoreCounter):
 
 
 async def count(host: Host, key: str) -> bool:
-    """Add 1 to the number in a key."""
+    """Increment the counter stored under ``key``, from the simulated machine ``host``. Return
+    whether that certainly succeeded.
+    """
     client, total = client_of(host), 0
 
     def change(found: Record | None) -> WriteItem:
@@ -80,11 +95,15 @@ async def count(host: Host, key: str) -> bool:
 
 
 def check_counts(events: list[Event]) -> Verdict:
-    """Check that each count gave another number, and that the last number is right."""
+    """Check a simulation's event log for duplicated or lost increments.
+
+    No two increments of a counter may return the same value. The final value must equal the number of successful
+    increments, plus possibly some whose outcome is unknown.
+    """
     verdict = Verdict("counts")
     calls: dict[str, Event] = {}
     totals: dict[str, Counter[int]] = {}
-    unknown: Counter[str] = Counter()  # by key: the calls that may have counted or not
+    unknown: Counter[str] = Counter()  # For each key, the number of increments that may or may not have taken effect.
     last: dict[str, Event] = {}
     for event in events:
         if event["what"] == "call":

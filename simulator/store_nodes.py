@@ -1,6 +1,6 @@
-"""The simulated nodes of a store, and its clients.
+"""Simulates the servers (nodes) of a replicated store, and creates the clients that use them.
 
-The protocol, health checks, maintenance and mover are the real ones.
+Reads, writes, health checks, maintenance and the moving of data between nodes all use holdfast's production code.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ PARTITIONS = 4
 
 
 SLOW = 40.0
-"""The factor by which the network of a slow node is slower."""
+"""The factor by which the fault "slow" multiplies a simulated node's network latency."""
 
 
 class StoreNodes(Backend):
-    """The nodes of a store, with these faults of their own:
+    """The simulated servers (nodes) of a replicated store. Tests can inject these store-specific faults:
 
-    * ``wipe``: a node restarts without its data. This happens to one node at a time, while the others have theirs.
-    * ``part``: requests to a node are lost.
-    * ``turn``: requests to a node are lost, and when that is healed another node is wiped. So the writes that the first
-      node missed have one copy less.
+    * ``wipe``: one node restarts without its data. The fault is skipped unless all other nodes have their data.
+    * ``part``: all requests to one node are dropped.
+    * ``turn``: one node misses writes, because requests to it are dropped. As soon as it is reachable again, a second
+    node is wiped. The missed writes thus lose another replica.
     * ``refuse``: a node answers reads and refuses writes.
     * ``amnesia``: all nodes restart without their data, at once or one after the other within seconds.
     """
@@ -55,7 +55,9 @@ class StoreNodes(Backend):
     wild_faults = ("server drift", "server leap")
     leases = False
     quorums: ClassVar[tuple[int, int, int]] = (3, 2, 2)
-    """The numbers of replicas, of writes to wait for, and of reads to wait for."""
+    """Three numbers: how many nodes store each key, how many must acknowledge a write, and
+    how many must answer a read.
+    """
 
     def __init__(self, environment: Environment, engine: type[MemoryEngine]) -> None:
         self.environment = environment
@@ -70,12 +72,17 @@ class StoreNodes(Backend):
         self.known: dict[str, Server] = {name: Server(f"redis://{name}") for name in names}
         self.cell = MapCell(self._founded(random))
         self.clients: dict[int, StoreClient] = {}
-        """The client of each host's latest process."""
+        """Maps the index of each simulated machine to its store client. A restart of the machine's
+        process replaces the client.
+        """
         self.lost = False
         """Whether all nodes have lost their data. A store that needs quorums may then be unavailable for good."""
 
     def _founded(self, random: Random) -> StoreMap:
-        """Create a store on some of the simulated nodes, and return its map (the list of nodes)."""
+        """Create a store on some of the simulated nodes, and return its configuration.
+
+        The generator ``random`` picks how many nodes the store starts with.
+        """
         replicas, write, read = self.quorums
         first = dict(list(self.known.items())[: random.randint(max(2, replicas), len(self.known))])
         map = StoreMap(NAME, "sim", first, replicas, write, read, PARTITIONS)
@@ -90,7 +97,9 @@ class StoreNodes(Backend):
         return client
 
     def engine(self) -> Any:
-        """Return an engine for the clients, to which no request is ever sent."""
+        """Return a placeholder lock backend. Every simulated client must have one, but tests
+        of the store never use it.
+        """
         return MemoryEngine()
 
     def broken(self, number: int, fault: Fault) -> Callable[[], object] | None:
@@ -137,16 +146,21 @@ class StoreNodes(Backend):
         return nothing
 
     def _wipe_another(self, mend: Callable[[], object], other: StoreServer) -> None:
-        """Let requests to one node arrive again, and restart another node without its data."""
+        """End one node's network outage by calling ``mend``. Then restart a second node,
+        ``other``, without its data.
+        """
         mend()
         start = self._stop(other, wipe=True)
         if start is not None:
             start()
 
     def _stop(self, server: StoreServer, *, wipe: bool) -> Callable[[], object] | None:
-        """Stop a node, and return the function that starts it again.
+        """Stop the simulated ``server``, and return a function that starts it again.
 
-        A node may lose data only while all others have theirs. Otherwise nothing happens, and the result is None.
+        Stopping loses the server's unsynced writes, or all of its data if ``wipe`` is true. Only one server may
+        be missing data at a time.
+
+        Do nothing and return None if stopping would break that rule, or if the server is already stopped or paused.
         """
         if server.process is None or server.process.backlog is not None:
             return None
@@ -169,13 +183,17 @@ class StoreNodes(Backend):
 
 
 def new_incarnation(name: str) -> str:
-    """Return a new ID for the data of a node that joins the store."""
+    """Return an incarnation ID for the node ``name``, which is joining the store.
+
+    A node gets a new ID whenever it starts out empty. Clients can thus tell that it has lost its data.
+    """
     return markers.new_incarnation(name, markers.NEW, "0")
 
 
 def _restart_wiped(server: StoreServer) -> None:
     """Delete a node's data, and restart it if it is running."""
-    if server.process is None:  # the fault that stopped the server starts it again
+    if server.process is None:
+        # The server is down because of another injected fault, and will be restarted when that fault ends.
         server.wipe()
     else:
         server.stop(wipe=True)
@@ -195,7 +213,7 @@ def _slowed(routes: Sequence[Route]) -> Callable[[], object]:
 
 
 def _made_lossy(routes: Sequence[Route]) -> Callable[[], object]:
-    """Lose all messages on these network routes, and return the function that ends that."""
+    """Make the simulated network ``routes`` drop all messages. Return a function that repairs them."""
     for route in routes:
         route.loss = 1.0
 
@@ -207,9 +225,10 @@ def _made_lossy(routes: Sequence[Route]) -> Callable[[], object]:
 
 
 class CacheNodes(StoreNodes):
-    """The simulated nodes of a cache, which keeps each value on two nodes and needs one answer.
+    """The simulated nodes of a cache. Each value is stored on two nodes, but a read or write
+    waits for only one of them.
 
-    They often refuse writes.
+    Compared with `StoreNodes`, the fault that makes a node refuse writes is injected much more often.
     """
 
     name = "store-cache"
@@ -218,9 +237,9 @@ class CacheNodes(StoreNodes):
 
 
 class ListedNodes(StoreNodes):
-    """The simulated nodes of a store that is a list in code.
+    """The simulated nodes of a store whose list of servers is hard-coded in the application.
 
-    Its clients create the store when they meet new servers.
+    There is no setup step: clients initialise the store themselves when they find the servers unused.
     """
 
     name = "store-list"
@@ -231,10 +250,11 @@ class ListedNodes(StoreNodes):
         return StoreMap.static(self.known, name=NAME, replicas=replicas, write=write, read=read, partitions=PARTITIONS)
 
     def _all_wiped(self, fault: Fault) -> Callable[[], object] | None:
-        """Delete the data of all nodes, but not before the first machine has seen the store.
+        """Inject a fault that deletes the data of all nodes. Skip it if client 0 has not yet seen
+        the store in a working state.
 
-        Only a client that has seen the store can tell wiped nodes from new ones, and no other machine is certain to
-        keep running.
+        A client can tell wiped nodes from brand-new ones only if it remembers the store. The test relies on client 0
+        for that, because it is the only client that is never killed.
         """
         first = self.clients[0]
         if not self.lost and not any(map(counts, first.maintainer.diagnosis.markers.values())):

@@ -22,13 +22,17 @@ SAVED_S = 1.0
 """The time between two snapshots of a node that does not sync its writes."""
 
 READ_ONLY, FULL = "READONLY", "OOM"
-"""Why a node refuses writes but answers reads: it accepts none at all, or none that need memory."""
+"""The reasons why a simulated node may refuse writes while it still answers reads.
+
+A `READ_ONLY` node refuses all writes. A `FULL` node is out of memory, and refuses only writes that need more.
+"""
 
 
 class Disk(MemoryKeyValues):
-    """The stored data of a simulated node, with its latest snapshot.
+    """The data of a simulated store node. It includes a snapshot, to which the node can be
+    rolled back to simulate a crash.
 
-    ``refuses`` is the reason for refusing writes, or empty.
+    ``refuses`` says why writes are being refused, such as "READONLY". It is empty while writes are accepted.
     """
 
     def __init__(self, now_ms: Callable[[], int]) -> None:
@@ -37,9 +41,10 @@ class Disk(MemoryKeyValues):
         self.save()
 
     def put(self, space: str, key: bytes, value: bytes, until_ms: int) -> None:
-        """Store a value. Raises `Unavailable` if a real server would refuse that.
+        """Store ``value`` under ``key`` in the namespace ``space``, with the expiry time ``until_ms``.
 
-        A server that is out of memory still accepts deletions, and changes of its own state.
+        Raises `Unavailable` if the simulated server is read-only or out of memory. A server that is out of memory still
+        accepts deletions, and updates to its own status record.
         """
         small = space == ITSELF or (space == RECORDS and unpack(value).value is None)
         if self.refuses == READ_ONLY or (self.refuses == FULL and not small):
@@ -51,7 +56,7 @@ class Disk(MemoryKeyValues):
         self._saved = {space: dict(kept) for space, kept in self._spaces.items()}
 
     def restore(self) -> None:
-        """Replace the data by the latest snapshot."""
+        """Roll the simulated disk back to the last call of `save`, discarding all later writes."""
         self._spaces = {space: dict(kept) for space, kept in self._saved.items()}
 
 
@@ -89,7 +94,11 @@ class StoreServer:
         self.node.run_id = markers.SYNCED if self._synced else f"{self.name}{self._starts}"
 
     def stop(self, *, wipe: bool) -> None:
-        """Stop the server. It loses the writes since the latest snapshot, or with ``wipe`` all data."""
+        """Stop the simulated server, as in a crash.
+
+        If ``wipe`` is true, it loses all of its data. Otherwise it loses only the writes that
+        have not reached its disk.
+        """
         assert self.process is not None
         self._scheduler.kill(self.process)
         self.process = None
@@ -99,12 +108,12 @@ class StoreServer:
             self._disk.restore()
 
     def wipe(self) -> None:
-        """Delete all data, including the snapshot."""
+        """Delete all data of this simulated server, both in memory and on disk."""
         self._disk.clear()
         self._disk.save()
 
     def _save(self, _: object = None) -> None:
-        """Take a snapshot now, and again after every `SAVED_S` seconds."""
+        """Save the simulated server's data to its disk, and schedule the next save in `SAVED_S` seconds."""
         if self.process is not None:
             self._disk.save()
         self._scheduler.at(self._scheduler.now + SAVED_S, None, self._save)
@@ -115,7 +124,9 @@ class StoreServer:
 
     @property
     def refuses(self) -> str:
-        """The reason for which the node refuses writes, or an empty string."""
+        """The reason why this node refuses writes, such as "READONLY". It is an empty string
+        while the node accepts writes.
+        """
         return self._disk.refuses
 
     @refuses.setter
@@ -130,19 +141,25 @@ class StoreServer:
 
     @property
     def serves(self) -> bool:
-        """Whether the node has its data, and its answers count."""
+        """Whether this node has its data, so that its replies count towards a quorum."""
         marker = self.marker
         return marker is not None and marker.run_id == self.node.run_id and marker.state != markers.EMPTY
 
     def serve(self, call: tuple[Sequence[NodeRequest], Route, Process, Callable[[Any], object]]) -> None:
-        """Execute requests and send the answers."""
+        """Execute a client's requests on this simulated server, and send the replies back.
+
+        ``call`` has four parts: the requests, the network route back to the client, the client's process, and
+        its callback for the replies.
+        """
         requests, route, process, receive = call
         answers = [self._do(request) for request in requests]
         trouble = next((answer for answer in answers if isinstance(answer, HoldfastError)), None)
         route.carry(process, receive, node_error(self.name, trouble, answers) if trouble else answers)
 
     def _do(self, request: NodeRequest) -> Any:
-        """Execute one request. Return an error if the node refuses it."""
+        """Execute one request on this simulated server, and return the reply. A refusal is returned as an
+        exception object, not raised.
+        """
         if self.refuses == READ_ONLY and isinstance(request, DropRecords | DropHints):
             return Unavailable(self.refuses)
         try:

@@ -1,6 +1,6 @@
-"""The workload with a store: clients read and write while nodes fail, lose data or are replaced.
+"""A simulator workload for the replicated store. Clients read and write while nodes fail, lose data or are replaced.
 
-Each key is checked.
+Afterwards, the history of each key is checked for linearizability.
 """
 
 from __future__ import annotations
@@ -24,15 +24,19 @@ from .store_nodes import ListedNodes, StoreNodes
 from .workload import Workload
 
 WITHIN_S = 2.0
-"""How long one operation may take."""
+"""The timeout, in seconds, for one read or write of the simulated store."""
 OPS = 8
-"""The number of operations in a round."""
+"""How many store operations, such as reads and writes, a simulated client does per iteration of its main loop."""
 
 MOVER_PATIENCE_S = 5.0
-"""How long a change of nodes waits for a node that does not answer."""
+"""How many seconds a client waits for an unresponsive node, while it moves data after adding or removing nodes."""
 
 FILLED_S = 12.0
-"""The time within which a node that lost its data is filled again."""
+"""The longest time, in seconds, that a simulated client waits for wiped nodes to get their
+data back from other replicas.
+
+The client then does its final reads, whether or not the nodes have recovered.
+"""
 
 
 class Store(Workload):
@@ -51,7 +55,7 @@ class Store(Workload):
         return 60.0 + plan.hosts * plan.rounds * ((OPS * WITHIN_S + self.round_s + plan.work_s) + plan.think_s)
 
     def rest_s(self, plan: Plan) -> float:
-        return 0.0  # a store has no leases
+        return 0.0  # A store has no leases, so the simulation need not wait for any to expire.
 
     def begin(self, host: Host) -> None:
         host.runtime.spawn(client_of(host).maintainer.run(), "maintainer")
@@ -96,9 +100,10 @@ class Store(Workload):
             await change_nodes(host)
 
     async def read_all(self, host: Host) -> None:
-        """Read every key after the last fault, in every second run only after wiped nodes were filled again.
+        """Read every key at the end of a simulation, so that any lost values show up in the event log.
 
-        The checker finds lost values by these reads.
+        If the run's seed is odd, first give wiped nodes up to `FILLED_S` seconds to get their data back.
+        If it is even, read at once.
         """
         nodes = nodes_of(host)
         until = host.runtime.now() + FILLED_S * int(host.plan.seed % 2)
@@ -134,11 +139,15 @@ def new_value(host: Host) -> int:
     return int(store["value"])
 
 
-# -- recorded operations
+# -- reads and writes of the store, each recorded in the simulation's event log
 
 
 async def recorded(host: Host, op: str, key: str, act: Callable[[], Awaitable[dict[str, Any]]], **call: Any) -> bool:
-    """Do an operation, and record its call and its result. Return whether it certainly succeeded."""
+    """Run a store operation by calling ``act``, and add its start and its result to the simulation's event log.
+
+    ``op`` is the operation's name in the log, such as "read". Return False if the operation failed
+    or its outcome is unknown.
+    """
     id = host.new_id()
     host.note("call", id=id, op=op, key=key, **call)
     try:
@@ -156,7 +165,7 @@ async def recorded(host: Host, op: str, key: str, act: Callable[[], Awaitable[di
 
 
 def to_bytes(value: int | None) -> bytes | None:
-    """Return a number as it is stored. None stands for a deleted value."""
+    """Encode an integer as decimal ASCII digits. Return None if ``value`` is None, which stands for a deleted key."""
     return None if value is None else b"%d" % value
 
 
@@ -166,7 +175,9 @@ def to_number(record: Record) -> int | None:
 
 
 async def read(host: Host, key: str) -> bool:
-    """Read a key, and remember its record for a later compare-and-set."""
+    """Read ``key`` from the store. The simulated machine ``host`` remembers the value and its version
+    for a later compare-and-set.
+    """
     client = client_of(host)
 
     async def act() -> dict[str, Any]:
@@ -179,7 +190,7 @@ async def read(host: Host, key: str) -> bool:
 
 
 async def write(host: Host, key: str, value: int | None) -> bool:
-    """Write a number to a key, or delete it if the number is None."""
+    """Write ``value`` to ``key`` in the store, from the simulated machine ``host``. A value of None deletes the key."""
     client = client_of(host)
 
     async def act() -> dict[str, Any]:
@@ -191,7 +202,9 @@ async def write(host: Host, key: str, value: int | None) -> bool:
 
 
 async def compare_and_set(host: Host, key: str) -> bool:
-    """Write a new number if the key still has the value that this host read last."""
+    """Write a unique number to ``key``, provided that the key has not changed since the simulated
+    machine ``host`` last read it.
+    """
     client, value = client_of(host), new_value(host)
     if key not in host.memory:
         await read(host, key)
@@ -205,7 +218,9 @@ async def compare_and_set(host: Host, key: str) -> bool:
         item = WriteItem(key.encode(), to_bytes(value))
         done, stands = await client.run(client.registers.cas(item, version, client.now() + WITHIN_S), WITHIN_S)
         host.memory[key] = stands
-        if not done and to_number(stands) == expects:  # the same value was written again, with a new version
+        if not done and to_number(stands) == expects:
+            # The key has the expected value, but was rewritten with a new version. The values do not differ, so log
+            # this failure as a refusal rather than a mismatch.
             return {"outcome": "refused"}
         return {"value": done}
 
@@ -237,11 +252,15 @@ async def under_token(host: Host, key: str) -> bool:
     return await recorded(host, "fenced read", key, get, token=token)
 
 
-# -- changes of nodes
+# -- adding and removing store nodes, and changing their weights
 
 
 async def change_nodes(host: Host) -> None:
-    """Begin to change the nodes of the store, or continue a change that another client has begun."""
+    """Make the simulated machine ``host`` add, remove or reweight a random node of the store, and
+    move the data accordingly.
+
+    If an earlier change of this kind is unfinished, continue that one instead.
+    """
     client = client_of(host)
     cell = client.open_map_cell()
     mover = DataMover(client, cell, wall=host.runtime.wall, patience_s=MOVER_PATIENCE_S)
@@ -260,7 +279,12 @@ async def change_nodes(host: Host) -> None:
 
 
 def other_nodes(host: Host, map: StoreMap) -> Servers | None:
-    """Return the list of nodes with one added, one removed, or another weight. None if no change is possible."""
+    """Return the nodes of the store configuration ``map``, with one random change. Return
+    None if no change is possible.
+
+    The change adds a node, removes one, or alters a node's weight, which sets its share of the keys. The simulated
+    machine ``host`` supplies the random numbers.
+    """
     chance, known = host.random.random(), client_of(host).known
     absent = [name for name in known if name not in map.nodes]
     if absent and chance < 0.5:
@@ -273,10 +297,12 @@ def other_nodes(host: Host, map: StoreMap) -> Servers | None:
 
 
 class StoreList(Store):
-    """The simulated workload `Store` for a store that is a list of nodes in code.
+    """A variant of the `Store` workload in which the list of servers is hard-coded, and clients
+    initialise the store themselves.
 
-    Its clients create the store. They must not create it again after all nodes have lost their data. That is promised
-    while a client runs that has seen the store. Here this is the first machine, which has no faults.
+    If all servers lose their data, clients must not mistake them for new servers and initialise the store
+    again. holdfast guarantees this only while some running client remembers the old store. So no faults
+    are injected into machine 0.
     """
 
     protocol = "store-list"
@@ -284,8 +310,12 @@ class StoreList(Store):
 
     @classmethod
     def fitted(cls, plan: Plan) -> Plan:
-        """Return the plan without the faults of the first machine."""
+        """Remove the faults of machine 0 from the test scenario ``plan``. This test needs one client
+        that keeps running throughout.
+        """
         return plan.but(faults=tuple(fault for fault in plan.faults if fault.on != 0))
 
     async def operate(self, host: Host, key: str, chance: float) -> None:
-        await super().operate(host, key, min(chance, 0.92))  # the nodes of a list do not change
+        # The random number ``chance`` selects the operation. Higher values would add or remove servers, but this
+        # store's servers are fixed.
+        await super().operate(host, key, min(chance, 0.92))

@@ -1,4 +1,6 @@
-"""Describe a run for human readers."""
+"""Formats the result of a simulated test run as readable text: the violated guarantees, and
+the events that led to them.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +16,14 @@ MOST_LINES = 60
 
 
 def command(plan: Plan) -> str:
-    """Return the command that simulates a plan again."""
+    """Return the shell command that reruns the simulation of the test scenario ``plan``."""
     return f"python -m simulator --protocol {plan.protocol} --seeds {plan.seed}"
 
 
 def story(outcome: Outcome) -> str:
-    """Return the broken guarantees of a simulated run, and the events that led to them."""
+    """Return a multi-line report on a simulated test run. It lists the guarantees that were violated, and the
+    events that led up to that.
+    """
     plan = outcome.plan
     found = [f"VIOLATION {text}" for text in outcome.violations[:3]] or ["nothing was violated"]
     proofs = [event for verdict in outcome.verdicts for one in verdict.violations[:1] for event in one.events]
@@ -32,7 +36,9 @@ def story(outcome: Outcome) -> str:
 
 
 def _scene(plan: Plan) -> Iterator[str]:
-    """Yield a line that describes the plan of a run."""
+    """Yield one line of text that summarises a simulation's settings, such as its seed and its
+    numbers of machines and faults.
+    """
     spec = "clocks and servers behave as specified" if plan.tame else "clocks and servers may break their specification"
     yield (
         f"{plan.protocol}, seed {plan.seed}: {plan.hosts} hosts of {plan.tasks} tasks, {plan.rounds} rounds each, "
@@ -41,7 +47,10 @@ def _scene(plan: Plan) -> Iterator[str]:
 
 
 def _line(event: Event, proves: bool) -> str:
-    """Return an event as a line. Events that prove a broken guarantee are marked."""
+    """Format a simulation event as one line of text.
+
+    ``proves`` says that the event is evidence of a violated guarantee. The line then starts with ">".
+    """
     rest = {name: value for name, value in event.items() if name not in ("at", "what", "who")}
     details = " ".join(f"{name}={value}" for name, value in rest.items())
     return f"{'>' if proves else ' '} {event['at']:10.4f}  {event.get('who', ''):4} {event['what']:8} {details}"

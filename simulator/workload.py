@@ -25,37 +25,59 @@ from .plan import Plan
 
 
 class Workload:
-    """What the simulated clients do in a run, and the checks of the result. Subclasses define one round of the work."""
+    """The base class for simulator workloads. A workload defines what simulated clients do, and
+    how the results are checked.
+
+    Each client calls the method `round` in a loop. Subclasses implement it, for example by
+    acquiring and releasing a lock.
+    """
 
     protocol: ClassVar[str]
     engine: type[MemoryEngine] = MemoryEngine
     backend: ClassVar[type[Backend]] = Memory
     fair: ClassVar[bool] = True
     tasks: ClassVar[tuple[int, ...]] = (1, 2, 3)
-    """The possible numbers of tasks on a host. Some bugs show only if one client has several claims."""
+    """The choices for the number of concurrent tasks on each simulated machine. Each run picks one at random.
+
+    Some bugs show only when one client has several lock requests at once.
+    """
     most_rounds: ClassVar[int] = 3
     ttls_s: ClassVar[tuple[float, ...]] = ()
-    """The possible lengths of leases, if they differ from those of the backend."""
+    """The lease TTLs, in seconds, from which each simulation picks one at random. If empty, the simulated
+    backend's default choices are used.
+    """
     round_s: ClassVar[float] = 0.0
-    """How long a round takes, apart from work and waiting."""
+    """The extra seconds to allow for each iteration of a simulated client's main loop, when
+    estimating how long a run takes.
+
+    The estimate already includes the usual time for holding a lock and waiting for it.
+    """
     closes: ClassVar[float] = 0.3
-    """The share of hosts that close their client at the end."""
+    """The probability that a simulated machine closes its holdfast client after finishing its work."""
     settle_s: ClassVar[float] = 3.0
-    """How long the run continues after the last lease, so that released claims disappear and watchers notice that."""
+    """How many extra seconds a simulation keeps running after all leases have ended.
+
+    This gives the server time to remove released locks, and gives watching clients time to notice.
+    """
 
     @classmethod
     def fitted(cls, plan: Plan) -> Plan:
-        """Return the plan without faults under which nothing is promised for this workload."""
+        """Adapt the randomly generated test scenario ``plan`` to this workload. By default, return it unchanged.
+
+        Subclasses override this method to remove faults that the tested feature is not meant to survive.
+        """
         return plan
 
     def capacity(self, plan: Plan) -> int:
-        """Return how many holders the locks of the run may have at a time."""
+        """Return how many clients may hold the same lock at once in the test scenario ``plan``."""
         return 1
 
     def facts(self, plan: Plan) -> dict[str, Any]:
-        """Return the fields of the first recorded event that checkers need.
+        """Return the settings that are needed to check a simulation's event log. They are saved
+        in the log's "start" event.
 
-        If clocks and servers break the rules of leases, leases exclude no one, so the capacity is unlimited.
+        One setting is "capacity", the number of clients that may hold a lock at once. It is unlimited if ``plan`` lets
+        clocks or servers misbehave so badly that leases cannot work.
         """
         return {
             "tame": plan.tame,
@@ -64,12 +86,16 @@ class Workload:
         }
 
     def patience_s(self, plan: Plan) -> float:
-        """Return the time in which every client must finish its work after all faults are healed."""
+        """Return how many seconds the simulated clients get to finish their work, counted from the end
+        of the last injected fault.
+        """
         turn_s = self.round_s + plan.work_s + 3 * plan.ttl_s + plan.think_s + 2 * plan.patience_s + 100 * plan.base_s
         return 30.0 + plan.hosts * (plan.rounds + plan.tasks - 1) * turn_s
 
     def rest_s(self, plan: Plan) -> float:
-        """Return how long the run continues after the last round."""
+        """Return for how many seconds the simulation keeps running after the clients have finished,
+        so that leases can expire.
+        """
         return self.settle_s + 2 * plan.ttl_s
 
     def start(self, host: Host) -> None:
@@ -80,10 +106,17 @@ class Workload:
         self.begin(host)
 
     def begin(self, host: Host) -> None:
-        """Start tasks that run beside the work."""
+        """Start any background tasks that the simulated machine ``host`` needs, such as one that watches an election.
+
+        By default there are none. Subclasses may override this method.
+        """
 
     async def work(self, host: Host) -> None:
-        """Work until this machine has no rounds left. The last task to finish may close the client."""
+        """Run one task's main loop: call `round` until the simulated machine ``host`` has
+        completed all of its iterations.
+
+        The machine's last task to finish closes the holdfast client, with probability `closes`.
+        """
         plan, runtime = host.plan, host.runtime
         while host.rounds_left:
             if plan.think_s:
@@ -101,15 +134,26 @@ class Workload:
                 await host.session.close()
 
     def check_final_state(self, hosts: Sequence[Host]) -> list[Verdict]:
-        """Check the state at the end of a run, which the events do not show."""
+        """Inspect the simulated machines after a run, for errors that the event log cannot reveal.
+        Return one verdict per check.
+
+        By default nothing is checked. Subclasses may override this method.
+        """
         return []
 
     async def round(self, host: Host) -> bool:
-        """Do the work once. Return False if it has to be repeated."""
+        """Run one iteration of a simulated client's main loop, for example acquiring a lock, using it and releasing it.
+
+        Return False if the attempt failed, for example because the lock was not acquired. The caller then tries again.
+        """
         raise NotImplementedError
 
     def judge(self, plan: Plan, events: list[Event]) -> list[Verdict]:
-        """Check the events of a run. Some checks apply only if clocks and servers behaved as specified."""
+        """Check a simulation's event log for violated guarantees, and return one verdict per check.
+
+        Some checks, such as mutual exclusion, are skipped if ``plan`` lets clocks or servers misbehave so
+        badly that leases cannot work.
+        """
         verdicts = [progress.check(events), tokens.check(events), linearizable.check(events)]
         if plan.tame:
             verdicts += [admission.check(events), writes.check(events)]
@@ -121,13 +165,13 @@ class Workload:
 
 
 ANY_NUMBER = 1 << 62
-"""A capacity that no number of claims exceeds."""
+"""A huge number that stands for "unlimited", as the number of clients that may hold a lock at once."""
 
 
 class Queued:
-    """Records that a client has a place in the queue of a lock.
+    """A listener that adds a "queued" event to the simulation's log when a client starts waiting in a lock's queue.
 
-    This object takes the place of the one that reports to hooks.
+    The simulator installs it in place of `LeaseLife`, which normally reports such events to the application's hooks.
     """
 
     __slots__ = ("_host", "_id")
@@ -144,7 +188,11 @@ class Queued:
 async def acquire_lease(
     host: Host, claim_state: ClaimState, strategy: Strategy, timeout_s: float | None
 ) -> Held | None:
-    """Wait for a lease, and record the result. Return None if it was not acquired."""
+    """Acquire a lock for the simulated machine ``host``, and record the attempt in the event
+    log. Return None if it fails.
+
+    ``claim_state`` is the request for the lock. ``strategy`` says how to wait, for example by queueing or polling.
+    """
     key, id = claim_state.turnstile.address, host.new_id()
     host.note("ask", key=key, id=id, weight=claim_state.claim.weight)
     session = host.session
@@ -160,9 +208,10 @@ async def acquire_lease(
 
 
 async def release_lease(host: Host, held: Held, release: Callable[[], Awaitable[None]] | None = None) -> bool:
-    """Release a lease, and record that. Return False if the engine no longer had the claim.
+    """Release the lock ``held``, and record the release in the simulation's event log. Return False if
+    the lease was already lost.
 
-    ``release`` replaces the normal way to release.
+    ``release``, if given, is called instead of the normal release function.
     """
     host.write_lost(held)
     try:
@@ -172,20 +221,25 @@ async def release_lease(host: Host, held: Held, release: Callable[[], Awaitable[
         return False
     except Interrupted:
         return True
-    if held.claim_state.first_sent is None:  # the engine has confirmed the release, so the renewer does not repeat it
+    if held.claim_state.first_sent is None:
+        # A ``first_sent`` of None means that the server has confirmed the release, so no background retry is pending.
         host.environment.released.add(held.claim_state.claim.id)
         host.note("left", key=held.key, id=held.id)
     return True
 
 
 async def do_work(host: Host) -> None:
-    """Hold a lock for a random time."""
+    """Sleep for a random time, to simulate the work that the machine ``host`` does while it holds a lock."""
     if work_s := host.plan.work_s:
         await host.runtime.sleep(work_s * host.random.random() * 2)
 
 
 class OpenedCell:
-    """A stored value that a client has opened for writing, and the id of the call that opened it."""
+    """A simulated client's write handle for a lock-protected value.
+
+    ``opening`` is the handle that holdfast returned. ``call`` identifies, in the event log,
+    the request that obtained it.
+    """
 
     __slots__ = ("call", "opening")
 
@@ -195,7 +249,11 @@ class OpenedCell:
 
 
 async def open_cell(host: Host, cell: str, held: Held) -> OpenedCell | None:
-    """Open a stored value for writing under a lease, and record the answer. Return None if that failed."""
+    """Get write access to the lock-protected value ``cell``, using the lease ``held``. Return a write
+    handle, or None on failure.
+
+    The request and its outcome are recorded in the simulation's event log.
+    """
     id, claim_state = host.new_id(), held.claim_state
     if claim_state.ended:
         return None
@@ -214,7 +272,10 @@ async def open_cell(host: Host, cell: str, held: Held) -> OpenedCell | None:
 
 
 async def increment(host: Host, cell: OpenedCell) -> bool:
-    """Raise the number in a cell (a stored value), and record the answer. Return whether that certainly succeeded."""
+    """Add 1 to the lock-protected counter ``cell``, and record the outcome in the simulation's event log.
+
+    Return False if the write failed or its outcome is unknown.
+    """
     opening = cell.opening
     id, value = host.new_id(), int(opening.value or b"0") + 1
     host.note("call", id=id, op="put", key=opening.cell, under=cell.call, value=value)
@@ -233,5 +294,5 @@ async def increment(host: Host, cell: OpenedCell) -> bool:
 
 
 def number(value: bytes | None) -> int | None:
-    """Return the number in a cell (a stored value)."""
+    """Parse the bytes ``value`` as a decimal integer. Return None if ``value`` is None."""
     return None if value is None else int(value)

@@ -26,7 +26,9 @@ for pipe, wanted in zip(pipes, (3, 4)):
     os.set_inheritable(wanted, True)
 os.execv(sys.argv[3], sys.argv[3:])
 """
-"""Starts the browser with its pipes at the file descriptors 3 (to read) and 4 (to write), where it expects them."""
+"""The source of a small Python script that launches Chromium. It first moves two pipes to the file descriptors 3 and 4.
+Chromium reads DevTools commands from 3, and writes its replies to 4.
+"""
 
 
 def program() -> str:
@@ -138,7 +140,7 @@ class Browser:
     # -- what a user does
 
     def go(self, url: str) -> None:
-        """Open ``url``, and wait until its document has been read."""
+        """Open ``url`` in the browser, and wait until the page's HTML has been parsed. Images may still be loading."""
         self.call("Page.navigate", url=url)
         self.until("document.readyState != 'loading'")
 
@@ -194,7 +196,9 @@ class Browser:
         self.call("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False)
 
     def dark(self, on: bool) -> None:
-        """Let the page believe that the user prefers dark colours, or light ones."""
+        """Switch the browser to dark mode, or to light mode if ``on`` is false. Web pages see this
+        as ``prefers-color-scheme``.
+        """
         feature = {"name": "prefers-color-scheme", "value": "dark" if on else "light"}
         self.call("Emulation.setEmulatedMedia", features=[feature])
 

@@ -15,7 +15,11 @@ PLACE = re.compile(r"(?<=<!-- table: deployments -->\n).*?(?=<!-- end -->)", re.
 
 
 def table() -> str:
-    """Return a table in Markdown of what each way to run an engine survives, and how long a free lock takes."""
+    """Return a Markdown table that compares the ways to deploy a lock backend, one per row.
+
+    The columns show what happens after each kind of failure. The last column is the time to acquire and
+    release an uncontended lock.
+    """
     figures = shipped_lock_figures().figures
     rows = [
         ["engine", *FAULTS, "a free lock"],
@@ -26,7 +30,7 @@ def table() -> str:
 
 
 def written(page: str) -> str:
-    """Return the text of ``page`` with its table brought up to date."""
+    """Take ``page``, the text of docs/choosing.md, and return it with its table of lock backends generated afresh."""
     return PLACE.sub(f"\n{table()}\n", page)
 
 

@@ -1,6 +1,10 @@
-"""Run the simulator and the storms, and add their results to docs/evidence: ``make evidence``.
+"""Run holdfast's long fault tests, and save their results in docs/project/evidence: ``make evidence``.
 
-``python -m tools.evidence --commit C --simulator FILE --storm FOLDER --rivals FOLDER`` adds results from elsewhere.
+The tests are the simulator and ``holdfast storm``, which injects faults into real servers and processes.
+
+To save the results of runs that were made separately, pass their output:
+
+    python -m tools.evidence --commit C --simulator FILE --storm FOLDER --rivals FOLDER
 """
 
 from __future__ import annotations
@@ -27,14 +31,16 @@ from tools.evidence_page import FOLDER, Run, load
 
 
 def commit() -> str:
-    """Return the commit of this clone, with a ``+`` if ``src`` has changes that are not committed."""
+    """Return the short hash of git's HEAD. Append a ``+`` if ``src`` has uncommitted changes."""
     head = subprocess.run(["git", "rev-parse", "--short", "HEAD"], capture_output=True, text=True, check=True)
     changed = subprocess.run(["git", "diff", "--quiet", "HEAD", "--", "src"], check=False).returncode
     return head.stdout.strip() + "+" * bool(changed)
 
 
 def add(name: str, runs: Sequence[Run], folder: Path = FOLDER) -> None:
-    """Append results to the file ``NAME.jsonl``, except those that it contains already."""
+    """Append the test results ``runs`` to the file ``<name>.jsonl`` in ``folder``. Skip results
+    that the file already has.
+    """
     known = load(name, folder)
     with (folder / f"{name}.jsonl").open("a") as file:
         for run in runs:
@@ -52,8 +58,12 @@ def simulated(path: Path, of: str) -> list[Run]:
     return [{"date": line["when"][:10], "commit": of, "machine": machine(), **line} for line in lines]
 
 
-def stormed(folder: Path, of: str) -> Run:
-    """Return the result of ``holdfast storm`` on one engine from its folder. ``of`` is the commit that was tested."""
+def load_storm_result(folder: Path, of: str) -> Run:
+    """Load the result of one run of ``holdfast storm``, the fault-injection test.
+
+    ``folder`` is the directory that the run wrote for one lock backend. ``of`` is the hash of the
+    git commit that was tested.
+    """
     path = folder / "verdicts.json"
     told = json.loads(path.read_text())
     for verdict in told["verdicts"]:
@@ -62,7 +72,11 @@ def stormed(folder: Path, of: str) -> Run:
 
 
 def beside(folder: Path, of: str) -> list[Run]:
-    """Return the results of ``holdfast storm --rival`` from its folder. ``of`` is the commit that was tested."""
+    """Load the results of fault-injection tests that compare holdfast's locks with those of other libraries.
+
+    ``folder`` is the output directory of ``holdfast storm --rival``, the command that runs those tests. ``of`` is the
+    hash of the git commit that was tested.
+    """
     runs: list[Run] = []
     for path in sorted(folder.glob("*/*/verdicts.json")):
         told, place, name = json.loads(path.read_text()), path.parts[-3], path.parts[-2]
@@ -82,9 +96,13 @@ def _date(path: Path) -> str:
 
 
 def run_all(seeds: str, minutes: float) -> bool:
-    """Run the simulator and a storm on each engine, and return whether no promise was broken.
+    """Run the simulator, and then the fault-injection test ``holdfast storm`` on each lock backend.
+    Return whether all runs passed.
 
-    Each result is added as soon as it is there, so that a later crash does not lose it.
+    ``seeds`` selects the simulator's random seeds, such as "1-20000". ``minutes`` is the duration of
+    each fault-injection test.
+
+    Each result is saved in docs/project/evidence at once, so that a later crash does not lose it.
     """
     of, held = commit(), True
     with tempfile.TemporaryDirectory() as name:
@@ -98,7 +116,7 @@ def run_all(seeds: str, minutes: float) -> bool:
                      str(out / place)]  # fmt: skip
             held = subprocess.run(storm, check=False).returncode == 0 and held
             if (out / place / place / "verdicts.json").exists():
-                add("storms", [stormed(out / place / place, of)])
+                add("storms", [load_storm_result(out / place / place, of)])
     return held
 
 
@@ -126,7 +144,7 @@ def main() -> int:
     else:
         if options.simulator:
             add("simulator", simulated(options.simulator, of))
-        add("storms", [stormed(folder, of) for folder in options.storm])
+        add("storms", [load_storm_result(folder, of) for folder in options.storm])
         if options.rivals:
             add("rivals", beside(options.rivals, of))
     evidence_page.main()

@@ -1,4 +1,7 @@
-"""Write the tables of docs/project/evidence.md from the data beside it. A test fails if a table is out of date."""
+"""Generate the tables in docs/project/evidence.md from the test results in the folder docs/project/evidence.
+
+A test fails if a table is out of date.
+"""
 
 from __future__ import annotations
 
@@ -14,18 +17,23 @@ from typing import Any
 FOLDER = Path(__file__).resolve().parent.parent / "docs" / "project" / "evidence"
 PAGE = FOLDER.parent / "evidence.md"
 PLACE = re.compile(r"(<!-- table: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
-"""A table on the page, between two comments. The first one has the table's name."""
+"""A pattern that matches a generated table in evidence.md, from ``<!-- table: NAME -->`` to ``<!-- end -->``."""
 Run = dict[str, Any]
 
 
 def load(name: str, folder: Path = FOLDER) -> list[Run]:
-    """Return the results in the file ``NAME.jsonl``, which has one of them on each line."""
+    """Return the saved test results from the JSON Lines file ``<name>.jsonl`` in ``folder``. A
+    missing file gives an empty list.
+    """
     path = folder / f"{name}.jsonl"
     return [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []
 
 
 def latest(name: str) -> list[Run]:
-    """Return the last result for each protocol, engine or lock in the file ``NAME.jsonl``."""
+    """Return the saved test results from the file ``<name>.jsonl``, keeping only the last result of each test.
+
+    Two results belong to the same test if their fields "protocol", "engine", "place" and "name" are all equal.
+    """
     found: dict[tuple[Any, ...], Run] = {}
     for run in load(name):
         found[tuple(run.get(field) for field in ("protocol", "engine", "place", "name"))] = run
@@ -33,13 +41,15 @@ def latest(name: str) -> list[Run]:
 
 
 def most(seen: int) -> float:
-    """Return how many events there may be on average if ``seen`` were seen, with a confidence of 95 %.
+    """Return the upper 95 % confidence bound for the mean of a Poisson distribution, after observing ``seen`` events.
 
-    The events are random and independent (a Poisson distribution). For 0 the result is 3, the known rule of three.
+    For example, if no events were seen, the result is about 3 (the "rule of three").
     """
 
     def chance(mean: float) -> float:
-        """Return the probability of at most ``seen`` random events if there are ``mean`` on average."""
+        """Return the probability that a Poisson variable with this ``mean`` is at most the
+        observed number of events.
+        """
         term = total = math.exp(-mean)
         for count in range(1, seen + 1):
             term *= mean / count
@@ -54,7 +64,9 @@ def most(seen: int) -> float:
 
 
 def bound(seen: int, tried: int) -> str:
-    """Return how many failures were seen in how many tries, with the upper 95 % bound of the failure rate."""
+    """Format a table cell for ``seen`` failures in ``tried`` attempts, such as "0 in 1,000: under 0.3 %". The
+    percentage is the upper 95 % confidence bound of the failure rate.
+    """
     if not tried:
         return "–"
     share = most(seen) / tried

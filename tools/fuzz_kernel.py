@@ -26,7 +26,10 @@ BITS = [0, 8, 16, 64]
 
 
 def in_python() -> Any:
-    """Import the kernel in Python, which the compiled kernel of the same name would hide."""
+    """Load and return ``_kernel.py``, the pure-Python version of holdfast's hashing and lookup code.
+
+    A normal import would find the C extension instead, because it has the same name.
+    """
     spec = importlib.util.spec_from_file_location(
         "holdfast.placement._kernel_in_python", Path(C.__file__).with_name("_kernel.py")
     )
@@ -47,7 +50,9 @@ class Fuzz:
         self.chance = random.Random(seed)
 
     def size(self, most: int) -> int:
-        """Return a random size up to ``most``: mostly a small one, and near a power of two."""
+        """Return a random size from 0 to ``most``. The size is ``most`` or close to a power of two, so small
+        sizes are the most common.
+        """
         return min(most, max(0, (1 << self.chance.randint(0, most.bit_length())) + self.chance.randint(-2, 2)))
 
     def number(self) -> int:
@@ -79,7 +84,9 @@ class Fuzz:
         return [self.chance.getrandbits(64) & mask for _ in range(self.size(most))]
 
     def nonsense(self) -> Any:
-        """Return a value that no function of the placement code expects."""
+        """Return a random invalid argument for fuzzing, such as None, a negative number or
+        an object of the wrong type.
+        """
         things: list[Any] = [
             None, -1, 2**64, 2**40, 1.5, "text", b"bytes", [], [None], [-1], ["a"], (1, 2), array("d", [1.0]), object(),
             array("q", [-5]), memoryview(b"12345678").cast("Q"), memoryview(bytes(8)).cast("B", (2, 4)), {}, range(5),
@@ -89,9 +96,11 @@ class Fuzz:
 
 
 def outcome(call: Callable[[], Any]) -> tuple[object, ...]:
-    """Return what ``call`` returns or raises, in a form that can be compared.
+    """Run ``call``, and return its result or exception as a tuple. The fuzzer compares these tuples to check that the C
+    and Python code behave alike.
 
-    All errors but `Misuse` are equal.
+    A `Misuse` error keeps its message. Every other exception gives the same tuple, so its type
+    and message are not compared.
     """
     try:
         answer = call()
@@ -103,13 +112,22 @@ def outcome(call: Callable[[], Any]) -> tuple[object, ...]:
 
 
 def agree(what: str, *calls: Callable[[], Any]) -> None:
-    """Fail unless the same calls of the C code and of the Python code have the same outcome."""
+    """Run each function in ``calls``, and assert that they all return the same result or fail alike.
+
+    Typically one runs the C version of an operation, and another runs the Python version. ``what`` names the
+    operation in the failure message.
+    """
     answers = [outcome(call) for call in calls]
     assert all(answer == answers[0] for answer in answers), (what, answers)
 
 
 def placement(kernel: Any, ring: Any, names: tuple[str, ...], hasher: Any) -> Any:
-    """Return a minimal placement whose lookups use this kernel (the code in C or in Python)."""
+    """Build a minimal object that looks up which node a key belongs to, for fuzzing.
+
+    ``kernel`` is the module under test: either the C extension or its pure-Python version. ``ring`` is that
+    module's lookup structure, such as a hash ring. ``names`` lists the nodes. ``hasher`` is a custom hash
+    function for keys, or None.
+    """
     made = type(
         "Bare", (kernel.Lookup,), {"_first_but": lambda *_: "first but", "_refuse_empty": lambda _: Misuse("empty")}
     )
@@ -119,8 +137,10 @@ def placement(kernel: Any, ring: Any, names: tuple[str, ...], hasher: Any) -> An
     return view
 
 
-def length_of(data: bytes) -> int:
-    """Return a very bad hash value, which many keys share."""
+def hash_by_length(data: bytes) -> int:
+    """Hash ``data`` by its length alone. This hash function is bad on purpose, so that the
+    fuzzer sees many collisions.
+    """
     return len(data) << 56
 
 
@@ -145,7 +165,7 @@ def rings_agree(fuzz: Fuzz) -> None:
         for near in {max(0, place - 1), place, min(place + 1, 2**64 - 1)}:
             agree("find", *(lambda ring=ring, near=near: ring.find(near) for ring in rings))
             agree("walk", *(lambda ring=ring, near=near: list(ring.walk(near)) for ring in rings))
-    hasher = length_of if fuzz.chance.randrange(4) == 0 else None
+    hasher = hash_by_length if fuzz.chance.randrange(4) == 0 else None
     views = [placement(kernel, ring, names, hasher) for kernel, ring in zip((C, PY), rings, strict=True)]
     keys = fuzz.keys()
     agree("locate", *(lambda view=view: view.locate(keys) for view in views))
@@ -170,7 +190,11 @@ def hashes_agree(fuzz: Fuzz) -> None:
 
 
 def nonsensical_state(fuzz: Fuzz, ring: Any) -> list[Any]:
-    """Return arguments that have the right types for a finder, but mostly impossible values."""
+    """Return random arguments for ``native``, the C function that builds a key-to-node lookup structure. They have
+    plausible types, but mostly impossible values.
+
+    ``fuzz`` is the source of randomness. ``ring`` is a valid hash ring, which may be used as one of the arguments.
+    """
     count = fuzz.chance.randint(1, 6)
     numbers = [[fuzz.chance.randrange(count + 1) for _ in range(count)] for _ in range(2)]
     weights = fuzz.chance.choice([None, [fuzz.chance.uniform(-2, 5) for _ in range(count)]])
@@ -180,7 +204,9 @@ def nonsensical_state(fuzz: Fuzz, ring: Any) -> list[Any]:
 
 
 def nonsense_is_survived(fuzz: Fuzz) -> None:
-    """Call the kernel in C with wrong arguments. Each call must return or raise, without invalid memory access."""
+    """Call holdfast's C extension with invalid arguments. Each call must return or raise,
+    without invalid memory access.
+    """
     names = fuzz.names()
     ring = C.Ring([1, 2, 3], [0, 0, len(names) - 1], names)
     view = placement(C, ring, names, None)

@@ -1,7 +1,7 @@
 """Draw the pictures of the documentation: ``python -m tools.pictures``. A test fails if a picture is out of date.
 
-The pictures fit light and dark pages. What they show is computed by holdfast itself where possible: which claims are
-admitted, and which node a key belongs to.
+The pictures are readable on both light and dark backgrounds. Where possible, holdfast itself computes what they show.
+For example, it decides which lock requests are granted, and which node a key belongs to.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ BLUE, ORANGE, GREEN, PINK, _, RED, _ = PALETTE[:7]
 
 
 def pictures() -> dict[str, str]:
-    """Return all pictures as SVG, by their file names below docs/."""
+    """Draw all pictures of the documentation. Return a dict that maps each file's path, relative
+    to docs/, to its SVG text.
+    """
     return {
         "pictures/lease-life.svg": lease_life(),
         "pictures/lease.svg": lease(),
@@ -37,7 +39,7 @@ def pictures() -> dict[str, str]:
     }
 
 
-# -- what happens over time
+# -- timelines of workers that hold a lock and write to a file
 
 
 class Span(NamedTuple):
@@ -130,7 +132,11 @@ def hand_over() -> str:
 def timeline(
     title: str, spans: Sequence[Span], writes: Sequence[Write], lanes: Sequence[str] = LANES, target: int = FILE
 ) -> str:
-    """Draw a row for each of the ``lanes``. The arrows lead to the lane ``target``."""
+    """Return an SVG timeline that shows what several actors, such as workers and a lock, do over time.
+
+    ``lanes`` names the actors, and each gets a row. ``spans`` are activities, drawn as bars in those rows. ``writes``
+    are drawn as arrows from the writer's row to the row with the index ``target``.
+    """
     canvas = Canvas(title, "; ".join(f"{lanes[one.lane]}: {one.text}" for one in spans))
     canvas.text(40, 46, title, "title")
 
@@ -157,14 +163,18 @@ def timeline(
     return canvas.svg(y(len(lanes)) + 6)
 
 
-# -- ways to wait
+# -- the picture that compares ways to wait for a lock
 
 ASKS = (
     ("busy wait", tuple(number / 8 for number in range(4, 49)), 6.0),
     ("poll", (0.5, 3.0, 5.5, 8.0), 8.0),
     ("queue", (0.5,), 6.1),
 )
-"""For each way to wait: when the waiter sends a request, and when it gets the lock, which is released at 6."""
+"""The data for the picture that compares ways to wait for a lock.
+
+Each row has a label, the times at which the waiter sends a request, and the time at which it gets the lock. Times are
+positions on the picture's axis, from 0 to 10. The previous holder releases the lock at time 6.
+"""
 
 
 def waiting() -> str:
@@ -192,7 +202,7 @@ def waiting() -> str:
     return canvas.svg(358)
 
 
-# -- which claims are admitted
+# -- the picture that shows which requests get a lock or semaphore, and which must wait
 
 LARGE = 8
 ROWS = (
@@ -233,7 +243,9 @@ NODES = {"cache-a": BLUE, "cache-b": ORANGE, "cache-c": GREEN, "cache-d": PINK}
 POINTS = 3
 RADIUS, THICK = 112.0, 24.0
 ROOM = 0.05
-"""The share of the circle that a key's name needs."""
+"""The minimum distance between two keys in the picture of a hash ring, as a fraction of the full circle. It keeps
+their labels from overlapping.
+"""
 
 Place = tuple[float, float]
 
@@ -256,7 +268,10 @@ def ring() -> str:
 
 
 def _apart(keys: Iterator[str]) -> Iterator[str]:
-    """Yield the keys that are far enough from all earlier ones, so that their names do not overlap."""
+    """Select from ``keys`` those to show in the picture of a hash ring.
+
+    Skip a key if its position on the ring is too close to a key that was already selected. Their labels would overlap.
+    """
     taken: list[float] = []
     for key in keys:
         place = hash_key(key) / CIRCLE
@@ -275,7 +290,9 @@ def _circle(canvas: Canvas, centre: Place, ring: HashRing, keys: Mapping[str, st
     arcs = [((last + 1) / CIRCLE, owner) for last, (owner,) in ring.arcs()]
     for (start, _), (end, owner) in pairwise([(0.0, ""), *arcs]):
         canvas.arcs(centre, RADIUS, THICK, [(start, end)], f'fill="{NODES[owner]}"', owner)
-    for end, owner in arcs[:-1]:  # each arc ends at a point of the ring, except the last, which continues at the first
+    # Draw a dot where each arc ends. The last arc gets none, because it wraps around the top of the circle and
+    # merges with the first arc.
+    for end, owner in arcs[:-1]:
         x, y = at(end, RADIUS)
         canvas.add(f'<circle cx="{x:.1f}" cy="{y:.1f}" r="7" class="paper" stroke="{NODES[owner]}" stroke-width="4"/>')
     for key, kind in keys.items():

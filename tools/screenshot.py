@@ -12,9 +12,10 @@ WIDTH, MOST_HEIGHT = 1160, 16_000
 
 
 def take(page: Path, picture: Path, *, width: int = WIDTH, height: int | None = None, dark: bool = False) -> str:
-    """Write a screenshot of ``page`` to ``picture``, and return the errors and warnings of the browser.
+    """Save a screenshot of the HTML file ``page`` as ``picture``. Return any errors and warnings
+    that the page caused, as text.
 
-    Without ``height`` the picture is as tall as the page.
+    The picture is as tall as the page, unless the keyword argument ``height`` gives a height in pixels.
     """
     with Browser(width=width, height=height or 300) as browser:
         browser.dark(dark)

@@ -1,4 +1,4 @@
-"""Check that an installed wheel works, with its kernel in C: `python smoke.py`."""
+"""Check that an installed holdfast wheel works, including its C extension: `python smoke.py`."""
 
 import os
 import tempfile

@@ -1,7 +1,9 @@
-"""Tell which translated pages are older than their English originals: ``python -m tools.translations``.
+"""List the Chinese documentation pages whose English originals have changed: ``python -m tools.translations``.
 
-Each page in docs/zh ends with a comment that has a hash of the original from which it was translated. After bringing a
-translation up to date, ``--write`` stores the new hashes.
+Each page in docs/zh ends with an HTML comment. The comment has a hash of the English text from
+which the page was translated.
+
+After you have updated the translations, run this tool with ``--write`` to store the new hashes.
 """
 
 from __future__ import annotations
@@ -22,7 +24,11 @@ def original_of(page: Path) -> Path:
 
 
 def mark_of(original: Path) -> str:
-    """Return the comment for a translation of the present text of ``original``."""
+    """Return the HTML comment to put at the end of a translated documentation page.
+
+    The comment has the path and a hash of ``original``, the English page. The hash reveals
+    when that page changes later.
+    """
     digest = hashlib.sha256(original.read_bytes()).hexdigest()[:12]
     return f"\n<!-- translated from {original.relative_to(ROOT).as_posix()} at {digest} -->\n"
 
@@ -37,7 +43,9 @@ def pages() -> list[Path]:
 
 
 def main() -> int:
-    """List the outdated translations, and return 1 if there are any. With ``--write``, mark all as up to date."""
+    """List the Chinese documentation pages whose English originals have changed, and return 1 if there are any. With
+    ``--write``, mark all pages as up to date.
+    """
     if "--write" in sys.argv:
         for page in pages():
             text = MARK.sub("\n", page.read_text(encoding="utf-8")).rstrip() + "\n"

@@ -1,18 +1,21 @@
-"""Write the blocking API from the asyncio API, so that nobody keeps two copies of it alike by hand.
+"""Generate holdfast's blocking API from the source of its asyncio API, so that only one of them is maintained by hand.
 
-    python -m tools.unasync            # write the blocking files (`make blocking`)
+    python -m tools.unasync            # write the generated files (`make blocking`)
     python -m tools.unasync --check    # fail if one of them is out of date (`make check`)
 
-The rules of the translation:
+The source is rewritten by these rules:
 
-- ``async`` goes, and so do the prefixes ``Async`` and ``async_`` of names: `AsyncClientBase` becomes `ClientBase`.
-- ``await self.method()`` becomes ``self.method()``, and so for all of TWINS, which exist in both APIs. Every other
-  awaited method is a protocol of the core, which the blocking API runs by ``drive(…)``.
+- The keyword ``async`` is removed. So are the prefixes ``Async`` and ``async_`` in names:
+  `AsyncClientBase` becomes `ClientBase`.
+- ``await self.method()`` becomes ``self.method()``, because the method has a blocking version too. The same applies to
+  the other variable names listed in `TWINS`.
+- Any other ``await x.method()`` becomes ``drive(x.method())``. Such a method is a coroutine that both APIs share, and
+  ``drive`` runs it without an event loop.
 - A statement is left out if its first line has the comment ``# asyncio only``.
-- PHRASES are replaced; most of them stand in docstrings.
+- The text replacements in `PHRASES` are applied. Most of them adjust docstrings.
 
-What differs by more is written by hand, in modules that both APIs have: `aio/tasks.py` and `sync/threads.py`, and the
-``lifetime`` modules of clients and stores.
+Code that these rules cannot convert is written by hand for each API. It is in `aio/tasks.py` and `sync/threads.py`, and
+in the ``lifetime`` modules of clients and stores.
 """
 
 from __future__ import annotations
@@ -46,7 +49,9 @@ FILES = {
     "store/client/aio.py": "store/client/blocking.py",
 }
 TWINS = {"self", "lease", "lock", "link"}
-"""The variables whose methods are awaited in the asyncio API and called in the blocking one."""
+"""The names of variables whose objects have both an asyncio and a blocking version. For these, the generated blocking
+code just drops the ``await``: ``await lock.acquire()`` becomes ``lock.acquire()``.
+"""
 
 PHRASES = {
     "an ``async with": "a ``with",
@@ -64,7 +69,7 @@ PHRASES = {
     "on_tasks=True": "on_tasks=False",
     "asyncio `Client`": "blocking `Client`",
     r"An\s+asyncio\s+or\s+trio\s+client": "A blocking client",
-    r"\s+So\s+does\s+each\s+event\s+loop\s+or\s+trio\s+run\.": "",
+    "process, event loop and trio run": "process",
     r"Each\s+event\s+loop\s+gets(\s+)its\s+own\s+connections\.": r"They all share\1its connections.",
     r"\s+They\s+may\s+be\s+coroutine\s+functions\.": "",
     r"await (?=cell\[key\])": "",
@@ -72,7 +77,9 @@ PHRASES = {
 
 
 def translate(source: str) -> str:
-    """Return the blocking version of an asyncio module, before ruff has formatted it."""
+    """Convert the source code of an asyncio module into the source code of its blocking version. The
+    result is not formatted yet.
+    """
     text = _replace(source, _only_asyncio(source))
     text = _replace(text, _awaits(text))
     for asyncio_phrase, blocking_phrase in PHRASES.items():
@@ -91,7 +98,12 @@ def _only_asyncio(source: str) -> list[tuple[int, int, str]]:
 
 
 def _awaits(source: str) -> list[tuple[int, int, str]]:
-    """Return the changes to a source text that turn each ``await`` into a plain call, or into a call of ``drive``."""
+    """Return the edits that remove each ``await`` from the Python code ``source``, as
+    ``(start, end, replacement)`` tuples.
+
+    The ``await`` is simply dropped before a plain function call, or before a method call on a variable named in
+    `TWINS`. Any other method call is wrapped in ``drive(…)``, which runs a coroutine without an event loop.
+    """
     starts, lines = _line_starts(source), source.splitlines()
 
     def position(line: int, column: int) -> int:
@@ -122,12 +134,15 @@ def _replace(source: str, edits: list[tuple[int, int, str]]) -> str:
 
 
 def blocking_files() -> dict[Path, str]:
-    """Return what each generated file should contain, by its path."""
+    """Generate the modules of the blocking (non-async) API from their asyncio versions. Return a dict that maps each
+    module's path to its source code.
+    """
     with TemporaryDirectory() as folder:
         for origin, target in FILES.items():
             drive = f"from {'.' * len(Path(target).parts)}runtimes.threads import drive"
             text = translate((PACKAGE / origin).read_text(encoding="utf-8"))
-            # This import is removed again where nothing uses it.
+            # Add the import of `drive` to every file. Ruff runs below, and removes the import
+            # from files that do not use it.
             text = text.replace("import annotations\n", f"import annotations\n{drive}\n", 1)
             head = f"# Generated by tools/unasync.py from {origin}: change that file, then run `make blocking`.\n"
             file = Path(folder, target)
@@ -142,7 +157,10 @@ def blocking_files() -> dict[Path, str]:
 
 
 def main() -> None:
-    """Write the blocking files, or with ``--check`` name those that are out of date and exit with 1."""
+    """Regenerate the source files of the blocking (non-async) API from their asyncio versions.
+
+    With ``--check``, write nothing. If any file is out of date, name it and exit with 1.
+    """
     stale = {
         file: text
         for file, text in blocking_files().items()

@@ -27,7 +27,10 @@ PARTS = ("elections", "partitions", "sale", "storm")
 MEMBERS, COUNT, SHARING_TTL_S = 10, 1000, 3.0
 ROUNDS = 2
 SALES = ("redis", "postgres", "sqlite")
-"""Engines on which the lease of a dead process ends soon. A sale with a kill every second waits for that."""
+"""The backends for the benchmark that runs an example shop and kills one of its workers every second.
+
+After each kill the shop must wait for the dead worker's leases to end. On these backends they end soon.
+"""
 STORMS = ("redis", "sqlite")
 
 
@@ -78,7 +81,11 @@ def _elections(name: str) -> Election:
 
 
 def _partitions(name: str, rounds: int) -> dict[str, list[Round]]:
-    """Measure the partitions of each library in turns, each on a new server."""
+    """Measure how soon each library assigns partitions to worker processes on the backend ``name``. Return
+    the results for each library.
+
+    The libraries take turns, ``rounds`` times. Every measurement gets a new server.
+    """
     found: dict[str, list[Round]] = {kind: [] for kind in ("owner", *peers.ON.get(name, ()))}
     for _ in range(rounds):
         for kind, some in found.items():

@@ -22,9 +22,9 @@ PATIENCE_S = 60.0
 
 
 class FleetMember(crew.MemberProcess):
-    """A process that takes part in the elections or partitions of a benchmark.
+    """A handle on one worker process in the benchmark of leader election and partition assignment.
 
-    It answers each command with ``done``.
+    The process reads commands such as ``join`` from stdin, and prints ``done`` after each.
     """
 
     module = "bench.fleet.process"
@@ -40,7 +40,9 @@ class FleetMember(crew.MemberProcess):
 
 
 class Crew:
-    """All processes of one library that take part in a benchmark, and the events that they record."""
+    """The worker processes of one benchmark run, and the events that they record. All of them use the same library,
+    such as holdfast or kazoo.
+    """
 
     def __init__(self, folder: Path, options: Mapping[str, Any]) -> None:
         self.folder, self.options = folder, {**options, "folder": str(folder)}
@@ -67,7 +69,7 @@ class Crew:
         return at
 
     def kill(self, member: FleetMember) -> float:
-        """Kill a process by SIGKILL, and return the time just before."""
+        """Kill the process ``member`` with SIGKILL. Return the time just before the signal was sent."""
         self.members.remove(member)
         at = now()
         member.process.kill()
@@ -76,19 +78,22 @@ class Crew:
         return at
 
     def holdings(self) -> list[Holding]:
-        """Return what each process has owned so far, and when."""
+        """Return every period so far in which a worker process owned a partition or was the leader."""
         self.journals.news()
         return holdings(self.journals.entries)
 
     def holder(self, key: int | str) -> FleetMember | None:
-        """Return the process that owns a partition or leads an election now."""
+        """Return the worker process that currently owns ``key``, or None. The key is a partition's number, or
+        "leader" for the election.
+        """
         last = [one for one in self.holdings() if one.key == key and one.end == float("inf")]
         return next((member for member in self.members if last and member.name == last[-1].who), None)
 
     def until(self, condition: Callable[[], Any], what: str, patience_s: float = PATIENCE_S) -> Any:
-        """Wait until ``condition()`` is true, and return its result.
+        """Poll ``condition()`` until its result is true, and return that result.
 
-        The condition is checked rarely, since that also uses CPU time.
+        After ``patience_s`` seconds, raise `TimeoutError` with the description ``what`` in its message. Polls are 50 ms
+        apart, to leave the CPU to the processes being measured.
         """
         until = time.monotonic() + patience_s
         while not (found := condition()):
@@ -110,7 +115,11 @@ class Crew:
 
 @contextlib.contextmanager
 def running_crew(kind: str, url: str, **options: Any) -> Iterator[Crew]:
-    """Yield the processes of one library on a server, and end them after the block."""
+    """Yield an empty `Crew`, with which a benchmark starts worker processes. End all of them
+    when the ``with`` block exits.
+
+    ``kind`` selects the workers' implementation, such as "kazoo". They connect to the server at ``url``.
+    """
     with tempfile.TemporaryDirectory() as folder:
         found = Crew(Path(folder), {"kind": kind, "url": url, **options})
         try:

@@ -1,4 +1,6 @@
-"""Measure how long there is no leader after the leader was killed or has resigned, while all others campaign."""
+"""Measure how long an election is without a leader after the leader is killed or resigns. Other processes are
+already waiting to take over.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,7 @@ KILLS, RESIGNATIONS = 9, 20
 
 
 class Election(NamedTuple):
-    """For how many seconds there was no leader, after each killed leader and after each that resigned."""
+    """The results of the election benchmark: the seconds it took to replace each leader that was killed or resigned."""
 
     killed: list[float]
     resigned: list[float]
@@ -60,5 +62,5 @@ def measure(
 
 
 def _last_end(all_: Crew) -> float:
-    """Return the time at which the last leadership ended."""
+    """Return the most recent time at which one of the worker processes ``all_`` stopped being the leader."""
     return max(one.end for one in all_.holdings() if one.end < float("inf"))

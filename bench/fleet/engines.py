@@ -1,4 +1,6 @@
-"""The engines on which a fleet is measured, with their servers and lengths of leases."""
+"""The backends for the benchmark of leader election and partition assignment: how to start each server,
+and which lease TTL to use.
+"""
 
 from __future__ import annotations
 
@@ -20,13 +22,17 @@ from ..common import serving
 
 
 class FleetEngine(NamedTuple):
-    """A lock service on which elections and partitions are measured."""
+    """The settings of one backend, such as Redis or etcd, in the benchmark of leader
+    election and partition assignment.
+    """
 
     title: str
     server: Callable[[Path], ServerProcess] | None
     ttl_s: float
     expiry_s: Callable[[float], float] = lambda ttl_s: ttl_s
-    """Returns the longest time until the claims of a dead process expire, for a given length of leases."""
+    """A function that takes a lease TTL, and returns how long a dead process can keep its locks at
+    most. Both are in seconds.
+    """
     note: str = ""
 
     @contextlib.contextmanager
@@ -41,9 +47,10 @@ class FleetEngine(NamedTuple):
 
 
 def url_of(url: str, ttl_s: float) -> str:
-    """Return a URL for leases of ``ttl_s`` seconds.
+    """Return the server URL ``url``, adjusted if needed to make leases last ``ttl_s`` seconds.
 
-    On ZooKeeper they last as long as the session, whose length is in the URL.
+    Only a ZooKeeper URL changes. A lease on ZooKeeper lasts as long as the client's session, and the URL
+    sets the session's length.
     """
     return f"{url}?ttl_s={ttl_s:g}" if url.startswith("zookeeper") else url
 

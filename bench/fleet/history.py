@@ -1,7 +1,9 @@
-"""Compute figures from the members' history: who owned what, how long keys had no owner, and when ownership settled.
+"""Compute benchmark results from the events that worker processes recorded.
 
-There is no I/O here. Only the events ``own``, ``lost`` and ``killed`` are used. Whether the history is correct is up to
-the lab's checkers.
+The results say who owned each partition or led the election, how long nobody did, and when the owners stopped changing.
+
+This module does no I/O, and uses only the events ``own``, ``lost`` and ``killed``. It does not check that the library
+behaved correctly; `holdfast.lab.checkers` does that.
 """
 
 from __future__ import annotations
@@ -25,11 +27,13 @@ class Holding(NamedTuple):
     key: Key
     start: float
     end: float
-    """Infinite if the member still owns the key."""
+    """The time at which the process stopped being the owner or leader. Infinity if it has not stopped yet."""
 
 
 def holdings(events: Iterable[Event]) -> list[Holding]:
-    """Return from recorded events who owned what and when, sorted by the beginning."""
+    """Turn recorded events into periods of ownership, each saying who owned what and when. The
+    periods are sorted by start time.
+    """
     holders = Holders()
     found: list[Holding] = []
     for event in by_time(events):
@@ -47,7 +51,7 @@ def by_key(found: Iterable[Holding]) -> dict[Key, list[Holding]]:
 
 
 class Gap(NamedTuple):
-    """A time in which a partition had no owner, or an election no leader."""
+    """A period during which a partition had no owner, or an election had no leader."""
 
     key: Key
     start: float
@@ -59,7 +63,11 @@ class Gap(NamedTuple):
 
 
 def gaps(found: Iterable[Holding], keys: Iterable[Key], start: float, end: float) -> list[Gap]:
-    """Return the times between ``start`` and ``end`` in which these keys had no owner."""
+    """Return the periods between ``start`` and ``end`` during which one of the partitions or
+    elections ``keys`` had no owner.
+
+    ``found`` lists who owned what and when.
+    """
     keyed = by_key(found)
     free: list[Gap] = []
     for key in keys:
@@ -74,23 +82,30 @@ def gaps(found: Iterable[Holding], keys: Iterable[Key], start: float, end: float
 
 
 class Claims(NamedTuple):
-    """When each partition had its new owner after a change, and how many partitions had two owners."""
+    """The outcome of reassigning partitions after a worker process joined or died: when it finished, and how many
+    partitions had two owners.
+    """
 
     settled_at: float
-    """The time from which on each key had one owner and, if required, each member its share.
+    """The time at which the reassignment was finished, or NaN if it never was.
 
-    NaN if that was never reached.
+    From then on, every partition had exactly one owner. If `settled` was called with ``even=True``, the
+    partitions were also spread evenly.
     """
     twice: int
-    """The number of keys that two members owned at once at some time."""
+    """The number of partitions that were ever owned by two processes at the same time."""
 
 
 def settled(
     found: Sequence[Holding], keys: Collection[Key], members: Collection[str], since: float, *, even: bool
 ) -> Claims:
-    """Return when each partition had its new owner.
+    """Find the moment from which all the partitions ``keys`` had exactly one owner each. Also count those that had
+    two owners at the same time.
 
-    If ``even``, each member must also own its share, rounded up or down.
+    ``found`` lists who owned what and when. Both results cover only the time from ``since`` on.
+
+    With the keyword argument ``even=True``, the partitions must also be spread evenly over the processes
+    ``members``, give or take one.
     """
     least, most = len(keys) // len(members), -(-len(keys) // len(members))
     ends = [(one.end, False, one) for one in found if one.end < math.inf]
@@ -116,5 +131,5 @@ def settled(
 
 
 def owners_at(found: Iterable[Holding], at: float) -> dict[Key, str]:
-    """Return who owned each partition at the time ``at``."""
+    """Return the owner of each partition at the time ``at``, according to the recorded ownership periods ``found``."""
     return {one.key: one.who for one in found if one.start <= at < one.end}

@@ -1,4 +1,4 @@
-"""Read the history files of running members."""
+"""Read the event logs of a benchmark's worker processes while they are still writing them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The members of a fleet that use holdfast, and the interface of all members."""
+"""The worker processes in the benchmark of leader election and partition assignment.
+
+`Member` is their base class for all compared libraries. Its subclasses in this file use holdfast.
+"""
 
 from __future__ import annotations
 
@@ -24,22 +27,26 @@ class Member:
         self.connect()
 
     def note(self, what: str, key: int | str, token: int, **more: Any) -> None:
-        """Record that this process now owns a partition, or has lost it."""
+        """Write to this process's event log that it has gained or lost ``key``, a partition or the leadership.
+        ``what`` is "own" or "lost".
+        """
         self.write(what, key=key, id=f"{self.write.who} {key} {token}", token=token, **more)
 
     def connect(self) -> None:
-        """Do everything that is needed before this process can take part."""
+        """Connect to the server, without yet joining the election or asking for partitions."""
 
     def join(self) -> None:
-        """Begin to take part."""
+        """Start competing for the leadership, or for a share of the partitions."""
         raise NotImplementedError
 
     def leave(self) -> None:
-        """Stop taking part, so that others take over."""
+        """Give up this process's leadership or partitions, so that other processes take them over."""
 
 
 class HoldfastMember(Member):
-    """The common part of members that use holdfast. They record when they own something, and until when."""
+    """The base class of the benchmark's worker processes that use holdfast. It logs when the process gains and loses a
+    partition or the leadership.
+    """
 
     hf: Client
 
@@ -68,7 +75,9 @@ class HoldfastMember(Member):
 
 
 class Candidate(HoldfastMember):
-    """A process that waits to be elected. It leads when its turn comes, and tries again after it has resigned."""
+    """A benchmark process that runs for leader in a loop. Whenever it resigns or loses the
+    leadership, it rejoins the election.
+    """
 
     leadership: Any = None
 
@@ -95,7 +104,9 @@ class Candidate(HoldfastMember):
 
 
 class Owner(HoldfastMember):
-    """A process that owns its share of partitions, and follows changes by a stream of events."""
+    """A benchmark process that shares numbered partitions of work with other processes, using holdfast. It logs each
+    partition that it gains or loses.
+    """
 
     share: Any = None
 

@@ -1,4 +1,6 @@
-"""Write the page of `make bench-fleet`: the targets, and the results of each engine and library."""
+"""Format the report of `make bench-fleet`: which performance targets were met, and the results
+for each backend and library.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ CHANGES = {"start": "all start", "killed": "one is SIGKILLed", "joined": "one jo
 
 
 class Target(NamedTuple):
-    """An aim of the benchmark, and the measured result."""
+    """A performance or correctness target, the value that was measured, and whether the target was met."""
 
     engine: str
     what: str
@@ -29,11 +31,15 @@ class Target(NamedTuple):
 
 
 class Found(NamedTuple):
-    """All results, by the kind of server. Measurements that were not made are missing."""
+    """All results of `make bench-fleet`. Each field is keyed by the backend's name, and has no entry for a
+    backend that was not measured.
+    """
 
     elections: Mapping[str, Election]
     sharing: Mapping[str, Mapping[str, Sequence[Round]]]
-    """By engine and kind of members."""
+    """The rounds of the partition assignment benchmark, as ``sharing[backend][library]``. The library
+    key of holdfast is "owner".
+    """
     sales: Mapping[str, Sale]
     storms: Mapping[str, Storm]
 
@@ -85,7 +91,7 @@ def _within(engine: FleetEngine, what: str, limit_s: float, reached: Sequence[fl
     return Target(engine.title, what, f"≤ {_time(limit_s)}", _times(reached), median <= limit_s and not bad)
 
 
-# -- details
+# -- the report's tables of detailed results
 
 
 def details(found: Found) -> Iterator[str]:
@@ -147,7 +153,10 @@ def _numbers(values: Sequence[int]) -> str:
 
 
 def _times(values: Sequence[float]) -> str:
-    """Return the median as text, with the shortest and the longest time."""
+    """Format the durations ``values``, given in seconds, as "median (minimum … maximum)".
+
+    NaN stands for a measurement that timed out. If there are any, the text says how many instead.
+    """
     if any(map(math.isnan, values)):
         never = sum(map(math.isnan, values))
         return f"not in {SETTLES_WITHIN_S:.0f} s ({never} of {len(values)})"

@@ -1,7 +1,9 @@
-"""Members that use kazoo's SetPartitioner or tooz's partitioned groups.
+"""Benchmark workers that divide partitions among themselves with kazoo or tooz, for comparison with holdfast.
 
-Neither library tells who owns a partition, so each member records its own view. kazoo locks each partition, and
-releases all of them at every change. tooz uses a hash ring of the members that it has seen.
+Neither library can be asked for the owner of a partition. So each worker logs the partitions that it believes it owns.
+
+kazoo's SetPartitioner locks each partition, and releases all of them whenever a worker joins or leaves. With tooz's
+partitioned groups, each worker builds a hash ring of the workers that it has seen.
 """
 
 from __future__ import annotations
@@ -16,18 +18,26 @@ STABLE_S = 0.5
 """How long kazoo waits for stable membership before it distributes partitions. Its default is 30 s."""
 
 POLL_S = 0.1
-"""How often tooz's watchers are run, which is left to the user."""
+"""The seconds between calls of tooz's ``run_watchers()``, which notices who has joined or left a group. tooz expects
+the application to make these calls.
+"""
 
 
 class Viewer(Member):
-    """A process that records which partitions it believes to own, since the library does not tell."""
+    """The base class of the benchmark workers that use kazoo or tooz.
+
+    Those libraries cannot be asked for the owner of a partition. So each worker logs the
+    partitions that it believes it owns.
+    """
 
     def connect(self) -> None:
         self.mine: set[int] = set()
         self.everything = range(self.options["count"])
 
     def view(self, now_mine: set[int]) -> None:
-        """Record how the partitions have changed that this process believes to own."""
+        """Log the partitions that this process has gained and lost since the last call. ``now_mine`` is the set
+        that it now believes it owns.
+        """
         for partition in sorted(self.mine - now_mine):
             self.note("lost", partition, 0, why="told")
         for partition in sorted(now_mine - self.mine):
@@ -42,7 +52,9 @@ class Viewer(Member):
 
 
 class Kazoo(Viewer):
-    """A process that shares partitions by kazoo's SetPartitioner, as its documentation describes."""
+    """A benchmark worker that gets its share of the partitions from kazoo's SetPartitioner, following the
+    recipe in kazoo's documentation.
+    """
 
     def connect(self) -> None:
         from kazoo.client import KazooClient
@@ -71,7 +83,9 @@ class Kazoo(Viewer):
 
 
 class Tooz(Viewer):
-    """A process that shares partitions by tooz's partitioned groups."""
+    """A benchmark worker that joins a partitioned group of the tooz library to divide
+    partitions with the other workers.
+    """
 
     def connect(self) -> None:
         from tooz import coordination
@@ -106,6 +120,8 @@ class Tooz(Viewer):
 KINDS: dict[str, type[Member]] = {"kazoo": Kazoo, "tooz": Tooz}
 
 ON = {"redis": ("tooz",), "zookeeper": ("kazoo", "tooz"), "etcd": ("tooz",)}
-"""The libraries that work on each engine. tooz's other drivers have no groups."""
+"""The libraries that holdfast is compared with on each backend. On the other backends, tooz does
+not support group membership.
+"""
 
 TITLES = {"owner": "holdfast", "kazoo": "kazoo SetPartitioner", "tooz": "tooz partitioner"}

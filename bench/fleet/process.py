@@ -1,7 +1,7 @@
-"""The program of a member: ``python -m bench.fleet.process``.
+"""The program that each worker process of `bench.fleet` runs: ``python -m bench.fleet.process``.
 
-It reads its options as a line of JSON from stdin, and prints ``ready`` once it is connected. After that, each line is
-the name of a method to call. The process ends when its stdin is closed.
+It reads its options from stdin as one line of JSON, creates a `Member`, and prints ``ready`` once it is connected. Each
+further line names a method of that `Member` to call, such as ``join``. The process ends when its stdin is closed.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ KINDS: dict[str, type[Member]] = {"candidate": Candidate, "owner": Owner, **peer
 
 
 def main() -> None:
-    """Run a process of the benchmark, whose options are on stdin."""
+    """Run one benchmark worker. Read its options from stdin, and then execute one command for each further line."""
     logging.basicConfig(level=logging.ERROR)
     warnings.simplefilter("ignore")
     options = json.loads(sys.stdin.readline())

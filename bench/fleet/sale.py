@@ -1,4 +1,7 @@
-"""Run the flash sale of the examples with a kill every second, and count orders and errors."""
+"""Benchmark examples/flash_sale.py, a simulated shop that gets more orders than it has stock.
+
+One of the shop's worker processes is killed every second. The benchmark counts orders and errors.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,7 @@ class Sale(NamedTuple):
 
 
 def measure(url: str, orders: int = ORDERS, workers: int = WORKERS) -> Sale:
-    """Run a flash sale with enough stock for four of five orders, and return the results."""
+    """Run the example shop in examples/flash_sale.py with stock for only 80% of the orders, and return the results."""
     stock = orders * 4 // 5
     found = flash_sale.run(url, orders, stock, workers, AT_ONCE, KILL_EVERY_S)
     return Sale(found["orders"], found["served"], stock, found["kills"], found["seconds"], found["wrong"])

@@ -13,33 +13,40 @@ from .engines import FleetEngine, url_of
 from .history import Holding, gaps, holdings, owners_at, settled
 
 QUIET_S = 2.0
-"""Ownership counts as settled if nothing has changed for this time."""
+"""The seconds for which the partitions must keep their owners before the benchmark
+considers a reassignment finished.
+"""
 
 SETTLES_WITHIN_S = 20.0
 
 
 class Change(NamedTuple):
-    """What happened after members were started, killed or added: how soon all partitions had owners again."""
+    """The measurements of one reassignment of partitions, caused by worker processes joining or being killed."""
 
     settled_s: float
-    """Seconds until each partition had one owner and, where promised, each member its share.
+    """The seconds from the join or kill until every partition had exactly one owner. NaN if that took too long.
 
-    NaN if that took too long.
+    For holdfast, which promises an even spread, the time runs until the partitions were also spread evenly.
     """
     longest_gap_s: float
     """The longest time for which a partition had no owner."""
     twice: int
-    """The number of partitions that two members owned at once."""
+    """The number of partitions that wrongly had two owners at the same time."""
     moved: int
     """The number of partitions that have another owner than before."""
     least: int
-    """The least number of partitions that had to move."""
+    """The theoretical minimum of ``moved``: how many partitions needed a new owner because of the join or kill."""
     load: float
-    """The partitions of the member with the most, relative to the mean."""
+    """The number of partitions of the busiest worker, divided by the mean of all workers. 1.0
+    is a perfectly even spread.
+    """
 
 
 class Round(NamedTuple):
-    """How soon all partitions had owners after all members started, after one was killed, and after one joined."""
+    """The results of one round of the partition assignment benchmark.
+
+    A round has three steps: all workers start together, one worker is killed, and a new worker joins.
+    """
 
     start: Change
     killed: Change
@@ -47,7 +54,11 @@ class Round(NamedTuple):
 
 
 def measure(engine: FleetEngine, url: str, kind: str, members: int, count: int, ttl_s: float) -> Round:
-    """Start processes that share partitions, kill one and start another one, and return the effects."""
+    """Measure how ``count`` partitions are reassigned in three steps: ``members`` worker processes start, one is
+    killed, and a new one joins.
+
+    ``kind`` selects the library that the workers use.
+    """
     where = url_of(url, ttl_s)
     with running_crew(kind, where, count=count, ttl_s=ttl_s, expiry_s=engine.expiry_s(ttl_s)) as all_:
         started = all_.start(members)
@@ -60,18 +71,23 @@ def measure(engine: FleetEngine, url: str, kind: str, members: int, count: int, 
 
 
 def _change(all_: Crew, count: int, since: float, before: dict[int | str, str], kind: str) -> Change:
-    """Wait until all partitions have their new owners, and return the effects of the change."""
+    """Wait until the partitions are reassigned after a join or kill. Return how long that took, and
+    how many partitions moved.
+
+    The worker processes ``all_`` share ``count`` partitions, using the library that ``kind`` selects. ``since`` is the
+    time of the join or kill. ``before`` maps each partition to its previous owner.
+    """
     names = {member.name for member in all_.members}
     keys = range(count)
     even = kind == "owner"
     found, until = all_.holdings(), now() + SETTLES_WITHIN_S
     claims = settled(found, keys, names, since, even=even)
     while now() < until:
-        time.sleep(0.3)  # reading the files also uses CPU time
+        time.sleep(0.3)  # poll slowly, to leave the CPU to the processes being measured
         if all_.journals.news():
             found = holdings(all_.journals.entries)
             claims = settled(found, keys, names, since, even=even)
-        if _knows_all(found, names, since) and now() > claims.settled_at + QUIET_S:
+        if _knows_all(found, names) and now() > claims.settled_at + QUIET_S:
             break
     owners = owners_at(found, now())
     loads = [sum(owner == name for owner in owners.values()) for name in names]
@@ -81,20 +97,26 @@ def _change(all_: Crew, count: int, since: float, before: dict[int | str, str], 
         max((gap.length_s for gap in free), default=0.0),
         claims.twice,
         sum(owners.get(key) != who for key, who in before.items()),
-        _least(before, names, count, even) if before else 0,
+        _least(before, names, count) if before else 0,
         max(loads) * len(names) / count,
     )
 
 
-def _knows_all(found: list[Holding], names: set[str], since: float) -> bool:
-    """Return whether exactly the processes that are alive own partitions."""
+def _knows_all(found: list[Holding], names: set[str]) -> bool:
+    """Return whether every live worker owns a partition, and no other worker does.
+
+    ``names`` are the live workers. ``found`` lists who owned what and when.
+    """
     return {one.who for one in found if one.end == math.inf} == names
 
 
-def _least(before: dict[int | str, str], names: set[str], count: int, even: bool) -> int:
-    """Return the least number of partitions that have to move.
+def _least(before: dict[int | str, str], names: set[str], count: int) -> int:
+    """Return the minimum number of partitions that need a new owner after a worker has died or joined.
 
-    These are the partitions of dead members, or those above an even share after a member has joined.
+    ``before`` maps each of the ``count`` partitions to its previous owner. ``names`` are the
+    workers that are alive now.
+
+    A dead worker's partitions must all move. After a join, enough must move to spread the partitions evenly again.
     """
     most = -(-count // len(names))
     orphans = sum(who not in names for who in before.values())

@@ -1,4 +1,7 @@
-"""Run a storm of the lab with elections and partitions, and measure how long they had no owner."""
+"""Run a fault-injection test on processes that elect a leader and divide partitions of work among themselves.
+
+Measure how long there was no leader, and how long partitions had no owner.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +28,15 @@ JUDGED = {"two owners at once": ("admission", "owners"), "tokens that fell": ("t
 
 
 class Storm(NamedTuple):
-    """How long elections and partitions had no owner while faults were injected."""
+    """The results of a fault-injection test, including how long there was no leader and how long
+    partitions of work had no owner.
+    """
 
     outcome: StormOutcome
     gaps_s: dict[str, list[float]]
-    """For each workload, the lengths of all times without an owner."""
+    """The length in seconds of each period without a leader (key "election"), or in which a partition had
+    no owner (key "partitions").
+    """
 
     @property
     def minutes(self) -> float:
@@ -37,7 +44,9 @@ class Storm(NamedTuple):
 
     @property
     def wrong(self) -> list[int]:
-        """How often each guarantee in `JUDGED` was broken."""
+        """The number of violations of each kind, such as "two owners at once", in the order in
+        which `JUDGED` lists the kinds.
+        """
         found = [one.verdict for one in self.outcome.judged]
         return [sum(one.counts.total() for one in found if one.name in names) for names in JUDGED.values()]
 
@@ -62,7 +71,11 @@ def _spread(values: Sequence[float]) -> str:
 
 
 def measure(name: str, minutes: float, members: int = MEMBERS, seed: int = 1) -> Storm:
-    """Inject all possible faults while processes use elections and partitions, and return the results."""
+    """Run a fault-injection test on the backend ``name`` for ``minutes`` minutes, and return the results.
+
+    In the test, ``members`` processes elect a leader and divide work among themselves. All default faults that the
+    backend supports are injected.
+    """
     with started_target(name, TTL_S) as target, tempfile.TemporaryDirectory() as folder:
         unfit = impossible_faults(target, list(FAULTS))
         faults = tuple(kind for kind, fault in FAULTS.items() if fault.default and kind not in unfit)

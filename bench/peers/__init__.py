@@ -31,14 +31,21 @@ ENGINES = (
     "kubernetes",
     "file",
 )
-"""Each name is a module of this package whose ``ENGINE`` is an `Engine`."""
+"""The backends on which lock libraries are benchmarked. Each has a module of that name in this package, which describes
+it in the constant ``ENGINE``.
+"""
 
 PATIENCE_S = 60.0
-"""How long holdfast waits for a server. So a stall shows as a long wait, as it does for the other libraries."""
+"""holdfast's timeout for a server's reply, in seconds.
+
+It is high so that a stalled server causes a long wait instead of an error, as it does with the other libraries.
+"""
 
 
 class Missing(Exception):
-    """Raised if something that a library needs is not installed. The message says what."""
+    """Raised when a benchmarked lock library cannot run because one of its dependencies is not installed. The
+    message names the dependency.
+    """
 
 
 NOT_HERE = (ImportError, FileNotFoundError, Missing)
@@ -46,19 +53,24 @@ NOT_HERE = (ImportError, FileNotFoundError, Missing)
 
 
 class Peer(NamedTuple):
-    """A lock of some library whose speed is measured."""
+    """One lock implementation in the benchmark, from holdfast or from another library."""
 
     name: str
     make: Callable[[str], Any]
-    """In Java, returns the command line of a worker."""
+    """A function that takes a server URL, and returns a context manager that yields the lock.
+
+    For a Java library, the function instead returns the command line that starts a worker process.
+    """
     api: Literal["threads", "asyncio", "java"] = "threads"
     fair: bool = False
-    """Whether waiters are served in the order of a queue."""
+    """Whether waiters get the lock first come, first served."""
     use: Literal["both", "pair", "contended"] = "both"
     baseline: bool = False
-    """Whether this is no real lock but the least that one can cost."""
+    """Whether this entry is only a baseline that shows the minimum cost of locking, rather than a usable lock."""
     at: str = ""
-    """The name of the engine that this lock belongs to, if it is compared on the page of another one."""
+    """The backend that this lock runs on, if it differs from the backend being benchmarked. For example, "postgres" for
+    the PostgreSQL advisory lock that is shown in the Redis results.
+    """
 
     @property
     def ours(self) -> bool:
@@ -67,12 +79,17 @@ class Peer(NamedTuple):
 
     @property
     def rival(self) -> bool:
-        """Whether holdfast is compared with this lock."""
+        """Whether this lock counts as a competitor in holdfast's performance targets. holdfast's own locks, baselines
+        and locks on another backend do not.
+        """
         return not (self.ours or self.baseline or self.at)
 
     @contextlib.contextmanager
     def blocking(self, url: str) -> Iterator[AbstractContextManager[Any]]:
-        """Yield the lock for use by a thread. For a lock of asyncio, an event loop runs in the background."""
+        """Create this library's lock on the server at ``url``, and yield it for use in a plain ``with`` statement.
+
+        If the library uses asyncio, each acquire and release runs on a private event loop.
+        """
         if self.api == "threads":
             with self.make(url) as lock:
                 yield lock
@@ -85,7 +102,7 @@ class Peer(NamedTuple):
 
 
 class Engine(NamedTuple):
-    """A kind of server, and the locks that are compared on it."""
+    """A backend, such as Redis or etcd, together with the lock implementations that are benchmarked on it."""
 
     name: str
     title: str
@@ -93,30 +110,41 @@ class Engine(NamedTuple):
     """Starts a server, and yields its URL."""
     peers: tuple[Peer, ...]
     floor: str
-    """The name of the lock whose acquire and release cost the least possible."""
+    """The name of the entry in ``peers`` that serves as the baseline: the cheapest possible acquire
+    and release on this backend.
+    """
     floor_note: str
     version: Callable[[str], str]
     """Returns the version of the server at a URL."""
     counter: Callable[[str], AbstractContextManager[Callable[[], Counter[str]]]] | None = None
-    """Counts commands: ``with counter(url) as end:``, and then ``end()`` returns how many the clients have sent.
+    """A context manager that counts the commands that clients send to the server. Inside ``with counter(url) as end:``,
+    call ``end()`` to get the counts.
 
-    They are counted by name, if that is known.
+    The counts are keyed by command name, if the server reports names.
     """
     disturbs: bool = False
-    """Whether counting slows down the server, so that it needs a separate run."""
+    """Whether counting the clients' commands slows the server down. If so, the benchmark counts commands in one run,
+    and measures speed in another.
+    """
     command_times: Callable[[str], CommandTimes] | None = None
     """Returns how often the server has executed each command, and how long that took."""
     compares_queues: bool = False
-    """Whether the fair locks also compete among many processes that hold the lock for a millisecond."""
+    """Whether to run an extra benchmark for the first-come, first-served locks. In it, many processes compete for one
+    lock, and each holds it for a millisecond.
+    """
     stretch: int = 1
-    """How many times longer contests are, because it takes long until all processes have joined the queue."""
+    """A multiplier for the duration of the benchmarks in which processes compete for one lock. It is above 1 on
+    backends where the processes are slow to join the lock's queue.
+    """
 
     def peer(self, name: str) -> Peer:
         return next(peer for peer in self.peers if peer.name == name)
 
 
 def engine(name: str) -> Engine:
-    """Return the kind of server with this name, and its locks."""
+    """Return the benchmark's description of the backend ``name``: how to start its server, and which
+    lock libraries to measure.
+    """
     found = importlib.import_module(f".{name}", __name__).ENGINE
     assert isinstance(found, Engine)
     return found
@@ -132,7 +160,7 @@ def served(kind: Callable[[Path], Any]) -> Iterator[str]:
 
 @contextlib.contextmanager
 def difference(read: Callable[[], int]) -> Iterator[Callable[[], Counter[str]]]:
-    """Yield a function that returns how much a counter has grown since the block began."""
+    """Yield a function that returns how much the number from ``read()`` has grown since the ``with`` block began."""
     before = read()
     yield lambda: Counter({"": read() - before})
 
@@ -151,9 +179,10 @@ class CallPair:
 
 
 class OnLoop:
-    """A lock of asyncio, used by one thread.
+    """An adapter that lets synchronous code use an asyncio lock in a plain ``with`` statement.
 
-    Each call is a task of its own. A lock of holdfast belongs to a task, so it is released by its lease.
+    Acquire and release run in different tasks, but a holdfast lock belongs to the task that acquired it. So the adapter
+    calls ``release`` on the lease object that ``acquire`` returned, if there is one.
     """
 
     def __init__(self, lock: Any, run: Callable[[Any], Any]) -> None:
@@ -181,7 +210,7 @@ class OneUseLock:
         self._lock.release()
 
 
-# -- locks for every engine: those of holdfast, and tooz, which has drivers for most
+# -- the locks that several backends share in the benchmark: holdfast's and tooz's
 
 
 @contextlib.contextmanager
@@ -201,9 +230,10 @@ async def _asyncio(url: str, **options: Any) -> AsyncIterator[Any]:
 
 
 def _own_name(api: str, options: dict[str, Any]) -> str:
-    """Return the name of the lock to use with these options.
+    """Return a lock name that is specific to ``api`` and to the names of the lock's ``options``.
 
-    A client keeps its sticky lock, so other options need another name.
+    With ``sticky=True``, a client keeps a lock after releasing it. A benchmark with other options must not
+    compete for that same lock.
     """
     return " ".join((api, *options))
 
@@ -221,7 +251,9 @@ STICKY = (
     Peer("holdfast.aio, sticky", _sticky(_asyncio), "asyncio", use="pair"),
     Peer("holdfast, sticky, 5 ms", _sticky(_threads, batch_s=0.005), use="contended"),
 )
-"""Locks that their process keeps. They send next to no requests, so they are measured on one engine only."""
+"""holdfast's locks with ``sticky=True``, which a process keeps after a release so that it can reuse them. They hardly
+ever contact the server, so they are benchmarked on one backend only.
+"""
 
 
 @contextlib.contextmanager

@@ -1,4 +1,4 @@
-"""The locks on one etcd server."""
+"""The lock implementations that `make bench` compares on a single etcd server."""
 
 from __future__ import annotations
 
@@ -20,7 +20,9 @@ POLL_S = 0.1
 
 @contextlib.contextmanager
 def _floor(url: str) -> Iterator[Any]:
-    """Yield the simplest possible lock on etcd, as a lower limit: two plain transactions over one connection."""
+    """Provide the benchmark's baseline, the cheapest possible lock on etcd. Acquire and release are one bare
+    transaction each, over one connection.
+    """
     from holdfast.engines.etcd.connection import EtcdConnection
     from holdfast.engines.etcd.members import ClusterMembers
     from holdfast.engines.etcd.replies import checked
@@ -47,7 +49,9 @@ def _etcd3gw(url: str) -> Iterator[Any]:
 
 
 class PollingLock:
-    """etcd3gw's lock, whose ``acquire`` returns at once. It is called repeatedly, as users have to do."""
+    """A wrapper that makes etcd3gw's lock blocking. etcd3gw's own ``acquire`` never waits, so the wrapper polls it, as
+    any application would have to.
+    """
 
     def __init__(self, lock: Any) -> None:
         self._try_acquire, self.release = lock.acquire, lock.release
@@ -63,7 +67,9 @@ def _page(url: str, path: str) -> str:
 
 
 def _messages(url: str) -> int:
-    """Return the number of messages that the etcd server has received, including those of its JSON gateway."""
+    """Return how many gRPC messages the etcd server has received. Requests that arrive through its
+    JSON gateway are included.
+    """
     found = re.findall(r"^grpc_server_msg_received_total\{.*\} (\S+)$", _page(url, "metrics"), re.MULTILINE)
     return int(sum(map(float, found)))
 

@@ -27,26 +27,33 @@ BUILT = Path(__file__).parents[2] / "build" / "bench-java"
 CLASSPATH = BUILT / "classpath"
 
 OPTIONS = ("-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
-"""A small heap, and the compiler that finishes soon."""
+"""The JVM options: a small heap, the serial garbage collector, and only the first JIT tier, which warms up quickly."""
 WARM_UP = 1000
-"""The number of pairs until Java has compiled the code."""
+"""How many times a Java process acquires and releases a lock to warm up the JIT compiler before it is measured."""
 WARM_UP_S = 10.0
-"""The length of a contest until Java has compiled the code."""
+"""The seconds for which Java threads compete for a lock to warm up the JIT compiler before they are measured."""
 JVMS = 4
-"""The number of processes.
+"""The number of Java processes over which the threads that compete for a lock are spread.
 
-32 would take minutes to warm up, and Java services usually have many threads and one client.
+The Python benchmarks use up to 32 processes, but that many JVMs would take minutes to warm up. Besides, a Java service
+usually runs many threads that share one client.
 """
 PATIENCE_S = 40.0
-"""How long an answer may take. If Redisson's fair lock loses a wake-up, that costs 5 s for each waiter."""
+"""The seconds to wait for a Java worker process to answer. The limit is high because Redisson's fair lock stalls for 5
+s per waiter if it loses a wake-up.
+"""
 MOST = 1000
-"""The largest number of threads in one process. It separates the ranges of their numbers."""
+"""The maximum number of threads in one Java process. Process n numbers its threads from n * MOST, so no two
+threads get the same number.
+"""
 
 
 def command(kind: str) -> Callable[[str], list[str]]:
-    """Return a function that gives the command line of a worker with this kind of lock.
+    """Return a function that builds, from a server URL, the command line of a Java benchmark process. ``kind`` names
+    the lock to use, such as "FairLock".
 
-    The worker's number and the shared file are added later.
+    `JavaTeam` appends two more arguments: the process's first thread number, and the path of a file through which
+    the processes share counters.
     """
     return lambda url: ["java", *OPTIONS, "-cp", _built(), "Worker", kind, url]
 
@@ -100,7 +107,9 @@ class JavaTeam:
         return worker
 
     def pair_times(self, count: int) -> list[float]:
-        """Let the first Java process acquire and release a lock ``count`` times. Return the seconds of each time."""
+        """Acquire and release a lock ``count`` times in a single Java process. Return how many
+        seconds each repetition took.
+        """
         (answer,) = self._ask(self._workers[:1], f"pairs {count}")
         return list(answer["times"])
 
@@ -145,7 +154,7 @@ class JavaTeam:
 
 @contextlib.contextmanager
 def _ended_later(workers: Sequence[subprocess.Popen[str]]) -> Iterator[None]:
-    """Kill the processes if this block takes too long."""
+    """Kill the processes ``workers`` if the ``with`` block is still running after `PATIENCE_S` seconds."""
 
     def end() -> None:
         for worker in workers:

@@ -1,4 +1,4 @@
-"""The locks on one API server of Kubernetes."""
+"""The lock implementations that `make bench` compares on a single Kubernetes API server."""
 
 from __future__ import annotations
 
@@ -29,9 +29,11 @@ def _serve() -> Iterator[str]:
 
 @contextlib.contextmanager
 def _configured(url: str) -> Iterator[str]:
-    """Let the official client of Kubernetes use the server at ``url``, and yield the name of the namespace there.
+    """Point the official Kubernetes client at the test server ``url`` during the ``with`` block. Yield the name of the
+    Kubernetes namespace to use.
 
-    sherlock loads the user's own kubeconfig, and tooz has no option against that. Neither may reach a real cluster.
+    The lock libraries sherlock and tooz would otherwise load the user's own kubeconfig. A benchmark must
+    never touch a real cluster.
     """
     from kubernetes import config
 
@@ -55,14 +57,16 @@ def _tooz(url: str) -> Iterator[Any]:
     from tooz import coordination
 
     with _configured(url) as namespace:
-        # This driver needs no heartbeat, and accepts the name only as a text.
+        # tooz's Kubernetes driver needs no heartbeat. It takes the lock's name only as str, not as bytes.
         lock = coordination.get_coordinator(f"kubernetes://?namespace={namespace}", b"bench").get_lock("tooz")
     yield CallPair(lambda: lock.acquire(60, expire=15), lock.release)
 
 
 @contextlib.contextmanager
 def _floor(url: str) -> Iterator[Any]:
-    """Yield the simplest possible lock, as a lower limit: two updates of one object."""
+    """Provide the benchmark's baseline for the minimum cost of a lock on Kubernetes. Acquire and release each just
+    update one object on the API server.
+    """
     store = KubernetesStore(url)
     version = store.write("floor", "{}", None, 9)
 

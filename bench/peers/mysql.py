@@ -1,6 +1,7 @@
-"""The locks on one MySQL or MariaDB server whose commits do not wait for the disk.
+"""The lock implementations that `make bench` compares on a single MySQL or MariaDB server.
 
-A lock by GET_LOCK exists in memory only, so it never waits for the disk. `mysql_disk` measures with the disk.
+Here commits do not wait for the disk, just as MySQL's in-memory GET_LOCK never does. The module `mysql_disk` benchmarks
+a server whose commits do wait.
 """
 
 from __future__ import annotations
@@ -70,7 +71,11 @@ def _last_value(url: str, statement: str) -> Any:
 
 
 def serve(*, waits_for_disk: bool) -> Callable[[], contextlib.AbstractContextManager[str]]:
-    """Return a function that starts a server with the tables of all locks, and yields its URL."""
+    """Return a context manager function that runs a MySQL server for the benchmark and yields its URL.
+
+    The server has the tables that the compared lock libraries need. ``waits_for_disk`` says whether each
+    commit is flushed to disk.
+    """
 
     @contextlib.contextmanager
     def started() -> Iterator[str]:

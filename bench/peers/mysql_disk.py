@@ -1,4 +1,8 @@
-"""Free locks on a MySQL or MariaDB server whose commits wait for the disk, as they do by default."""
+"""The lock implementations that `make bench` compares on a MySQL or MariaDB server that flushes each commit
+to disk, as is the default.
+
+Only uncontended locks are measured.
+"""
 
 from __future__ import annotations
 

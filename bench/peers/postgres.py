@@ -1,6 +1,7 @@
-"""The locks on one PostgreSQL server without fsync.
+"""The lock implementations that `make bench` compares on a single PostgreSQL server.
 
-An advisory lock exists in memory only, so it never waits for the disk. `postgres_disk` measures with fsync.
+Here fsync is off, so no lock waits for the disk. That puts all of them on a par with PostgreSQL's advisory locks, which
+live only in memory. The module `postgres_disk` benchmarks a server with fsync on.
 """
 
 from __future__ import annotations
@@ -29,7 +30,9 @@ def executing(url: str) -> Iterator[Callable[..., Any]]:
 
 @contextlib.contextmanager
 def advisory(url: str) -> Iterator[Any]:
-    """Yield an advisory lock, as programs use it with psycopg. It is held as long as the connection exists."""
+    """Yield a lock that calls PostgreSQL's ``pg_advisory_lock`` and ``pg_advisory_unlock`` through psycopg. It has no
+    TTL: it is held until it is released or the connection closes.
+    """
     with executing(url) as ask:
         yield CallPair(
             lambda: ask("SELECT pg_advisory_lock(%s)", (KEY,)), lambda: ask("SELECT pg_advisory_unlock(%s)", (KEY,))
@@ -47,9 +50,10 @@ def _floor(url: str) -> Iterator[Any]:
 
 @contextlib.contextmanager
 def _statements(url: str) -> Iterator[Callable[[], Counter[str]]]:
-    """Yield a function that counts the executed statements.
+    """Start counting the SQL statements that the server executes. Yield a function that stops
+    counting and returns the total.
 
-    The extension pg_stat_statements counts them, which is active only in this block.
+    The extension pg_stat_statements does the counting. Its tracking is turned on only for that time.
     """
     with executing(url) as ask:
 

@@ -1,6 +1,7 @@
-"""The locks on a PostgreSQL server with fsync. An acquire of holdfast waits for the disk, since it survives a crash.
+"""The lock implementations that `make bench` compares on a PostgreSQL server with fsync on.
 
-Only free locks are measured here. With many processes the result would show the speed of the disk.
+holdfast's locks survive a server crash, so each acquire waits for the disk. Only uncontended locks are measured. With
+many competing processes, the result would only show the speed of the disk.
 """
 
 from __future__ import annotations
@@ -10,7 +11,9 @@ from holdfast.lab.servers.postgres import PostgresServer
 from . import Peer, postgres, served
 
 LATE = "?options=-csynchronous_commit%3Doff"
-"""Options of a URL with which commits do not wait for the disk. A crash may then lose the last ones."""
+"""A query string for a PostgreSQL URL that stops commits from waiting for the disk. A server crash may
+then lose the latest commits.
+"""
 
 
 def _peer(name: str) -> Peer:

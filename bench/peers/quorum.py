@@ -1,4 +1,4 @@
-"""The locks on five independent Redis servers."""
+"""The lock implementations that `make bench` compares on a quorum of five independent Redis servers."""
 
 from __future__ import annotations
 

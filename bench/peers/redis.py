@@ -1,6 +1,7 @@
-"""Locks of several libraries on one Redis server, for a comparison of their speed.
+"""The lock implementations that `make bench` compares on a single Redis server.
 
-PostgreSQL's advisory lock is compared, too, as the fastest fair lock of all engines.
+The list also has one lock that does not use Redis, as a yardstick: PostgreSQL's advisory lock. It is the fastest
+first-come, first-served lock on any backend.
 """
 
 from __future__ import annotations
@@ -90,7 +91,7 @@ def connected(url: str) -> socket.socket:
 
 
 def request(*words: str) -> bytes:
-    """Return a Redis command as bytes."""
+    """Encode a command and its arguments in the Redis wire protocol, as in ``request("GET", "key")``."""
     return b"".join([b"*%d\r\n" % len(words), *(b"$%d\r\n%b\r\n" % (len(word), word.encode()) for word in words)])
 
 

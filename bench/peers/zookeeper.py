@@ -1,4 +1,4 @@
-"""The locks on one ZooKeeper server."""
+"""The lock implementations that `make bench` compares on a single ZooKeeper server."""
 
 from __future__ import annotations
 

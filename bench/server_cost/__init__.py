@@ -1,1 +1,3 @@
-"""What one lock costs the server itself, beside the cheapest correct way to lock by hand."""
+"""A benchmark of the load that holdfast's locks put on a server, compared with the cheapest
+correct hand-written lock.
+"""

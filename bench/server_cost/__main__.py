@@ -1,7 +1,8 @@
-"""Print the server's own processor time and written bytes for each operation, beside the same by hand.
+"""Print the CPU time that a server spends and the bytes that it writes for each lock operation. holdfast is compared
+with a minimal hand-written lock.
 
-``python -m bench.server_cost postgres etcd`` measures these engines; without arguments, all. `make bench` writes the
-ratios to docs/measured/servers.md.
+``python -m bench.server_cost postgres etcd`` measures the named backends. Without arguments, it measures all.
+`make bench` writes holdfast's costs to docs/measured/servers.md, as multiples of the hand-written lock's costs.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""The cheapest correct ways to lock by hand on each kind of server.
+"""Minimal but correct locks, written directly with each server's own commands. They are the baselines for measuring the
+load that holdfast puts on a server.
 
-Two clients take part, 0 and 1. How a client learns that the lock is free again costs nothing here.
+Each implementation has two clients, numbered 0 and 1. There is no polling or notification for waiters: the benchmark
+simply knows when a lock is free again.
 """
 
 from __future__ import annotations
@@ -19,16 +21,21 @@ from holdfast.engines.etcd.requests import KeyRange, absent, changed_at, delete,
 from holdfast.engines.etcd.target import target_at
 
 TTL_S = 60
-"""The length of a lease, in both ways."""
+"""The lease TTL in seconds, used for both holdfast's locks and the hand-written locks that they are compared with."""
 KEPT = "kept"
-"""The name of a lock that client 0 holds all the time, and renews."""
+"""The name of the lock used to measure lease renewals. The first of the benchmark's two clients holds it throughout."""
 
 
 class ByHand(Protocol):
-    """Locks and a value on one kind of server, by that server's own commands."""
+    """The operations whose cost to a server is benchmarked: taking, releasing and renewing a lock,
+    and a compare-and-set write.
+
+    Each backend has a minimal implementation that uses the server's own commands. ``client`` is 0 or 1, and
+    selects one of two connections.
+    """
 
     def take(self, name: str, client: int) -> bool:
-        """Take a lock if it is free, and return whether it was."""
+        """Try to take the lock ``name`` without waiting. Return True if ``client`` got it."""
         ...
 
     def give_back(self, name: str, client: int) -> None:
@@ -38,13 +45,17 @@ class ByHand(Protocol):
         """Extend the time for which a client has a lock."""
 
     def put(self, value: bytes) -> None:
-        """Write a value, unless somebody else has written it since the last time."""
+        """Overwrite the benchmark's stored value by compare-and-set. The write succeeds only if nobody else has written
+        since this object's previous write.
+        """
 
     def close(self) -> None: ...
 
 
 class OnRedis:
-    """A key for each lock, with the name of its owner: what `SET NX PX` was made for."""
+    """A minimal hand-written lock on Redis, used as a benchmark baseline. Each lock is a key that is set with
+    `SET NX PX` and stores which client holds it.
+    """
 
     def __init__(self, url: str) -> None:
         redis: Any = import_module("redis")
@@ -80,7 +91,9 @@ class OnRedis:
 
 
 class OnPostgres:
-    """A row for each lock that is held, with a fence from a sequence."""
+    """A minimal hand-written lock on PostgreSQL, used as a benchmark baseline. Each held lock is a table row, and
+    fencing tokens come from a sequence.
+    """
 
     def __init__(self, url: str) -> None:
         psycopg: Any = import_module("psycopg")
@@ -123,7 +136,10 @@ class OnPostgres:
 
 
 class OnEtcd:
-    """A key for each lock, on the lease of its owner. The key's revision is its fence."""
+    """A minimal hand-written lock on etcd, used as a benchmark baseline.
+
+    Each lock is a key attached to the holder's etcd lease. The key's revision serves as the fencing token.
+    """
 
     def __init__(self, url: str) -> None:
         self._clients = [EtcdConnection(ClusterMembers(target_at(url)), 5) for _ in range(2)]
@@ -157,7 +173,11 @@ class OnEtcd:
 
 
 class OnZooKeeper:
-    """An ephemeral node for each lock. Its creation's transaction id is its fence, and its session needs no renewal."""
+    """A minimal hand-written lock on ZooKeeper, used as a benchmark baseline.
+
+    Each lock is an ephemeral node, which lasts as long as the client's session and needs no renewal. The id of the
+    transaction that created the node serves as the fencing token.
+    """
 
     def __init__(self, url: str) -> None:
         kazoo: Any = import_module("kazoo.client")
@@ -179,7 +199,7 @@ class OnZooKeeper:
         self._clients[client].delete(f"/by_hand_{name}")
 
     def renew(self, name: str, client: int) -> None:
-        """Do nothing, because ZooKeeper's sessions are kept by their own pings."""
+        """Do nothing. The ZooKeeper client keeps its session alive by sending pings, so its locks need no renewal."""
 
     def put(self, value: bytes) -> None:
         self._clients[0].set("/by_hand_value", value, next(self._versions))
@@ -191,7 +211,11 @@ class OnZooKeeper:
 
 
 class OnSqlite:
-    """A row for each lock, which keeps its last fence. Settings are those of holdfast's files."""
+    """A minimal hand-written lock on SQLite, used as a benchmark baseline.
+
+    Each lock is a table row, which stays after a release to remember the last fencing token. The database uses the same
+    PRAGMA settings as holdfast's SQLite backend.
+    """
 
     def __init__(self, url: str) -> None:
         path = urlsplit(url).path + ".by_hand"

@@ -1,6 +1,6 @@
-"""Measure what each operation costs a server, beside the same by hand.
+"""Measure what holdfast's operations cost a server, compared with minimal hand-written versions of them.
 
-Both ways take turns, so that the ratios hold on a busy machine.
+The two implementations are measured alternately, so other load on the machine does not skew the comparison.
 """
 
 from __future__ import annotations
@@ -17,14 +17,20 @@ from .servers import KINDS, Measured
 
 ROUNDS, OPERATIONS = 15, 200
 LIMIT = 3.0
-"""The aim: no operation costs more than this multiple of the same by hand."""
+"""The performance target: an operation may cost the server at most this many times what a hand-written one costs.
+
+It applies to both CPU time and bytes written.
+"""
 TIME, BYTES, IN_SCRIPTS = "µs", "bytes", "µs in scripts"
 RENEWAL = "renew a lease"
 VALUE = b"x" * 100
 
 
 class Holdfast:
-    """The requests of two clients of holdfast, without the client's own work. Both receive notifications."""
+    """Sends holdfast's requests straight to a server, in order to measure what they cost the server.
+
+    It simulates two clients, numbered 0 and 1, without running holdfast's full client. Both listen for notifications.
+    """
 
     def __init__(self, url: str) -> None:
         self._engine = resolve(url, "", None)
@@ -84,7 +90,9 @@ def hand_over(way: ByHand, count: int) -> None:
         holder, other = number % 2, 1 - number % 2
         assert not way.take("wanted", other)
         way.give_back("wanted", holder)
-        if not isinstance(way, Holdfast):  # there, the other client was in the queue
+        if not isinstance(way, Holdfast):
+            # Holdfast passes the lock to the waiting client automatically. With a hand-written lock,
+            # that client must ask again.
             assert way.take("wanted", other)
     way.give_back("wanted", count % 2)
 
@@ -103,21 +111,28 @@ OPERATION: dict[str, Callable[[ByHand, int], None]] = {
 
 
 class BothWays(NamedTuple):
-    """One kind of cost of one operation, as the mean of each round."""
+    """Measurements of one cost, such as CPU time, for a hand-written operation and for holdfast's version of it.
+
+    Each list has one number per benchmark round: the mean cost of an operation in that round.
+    """
 
     by_hand: list[float]
     ours: list[float]
 
 
 Costs = dict[str, dict[str, BothWays]]
-"""What each operation costs one kind of server, by the kind of cost."""
+"""The measurements for one server, indexed as ``costs[operation][metric]``. A metric is, for example, "bytes"."""
 
 
 def spent(server: Measured, run: Callable[[ByHand, int], None], way: ByHand, count: int) -> dict[str, float]:
-    """Run an operation ``count`` times, and return what it cost the server each time, by the kind of cost."""
+    """Run an operation ``count`` times, and return its mean cost to the server for each metric, such as CPU time.
+
+    ``run`` performs the operations. ``way`` is the implementation that it uses: holdfast's or a hand-written one.
+    """
     written = server.written()
     in_scripts = server.in_scripts_us() if server.in_scripts_us else 0.0
-    cpu = server.cpu_us()  # last, because the server has to work to answer the other questions
+    # Read the CPU time after the other counters, so that the cost of querying them is not measured.
+    cpu = server.cpu_us()
     run(way, count)
     found = {TIME: server.cpu_us() - cpu, BYTES: server.written() - written}
     if server.in_scripts_us:
@@ -132,7 +147,7 @@ def measure(name: str, rounds: int = ROUNDS, count: int = OPERATIONS) -> Costs:
         ways: tuple[ByHand, ByHand] = KINDS[name].by_hand(server.url), Holdfast(server.url)
         assert ways[0].take(KEPT, 0)
         for title, run in OPERATION.items():
-            for way in ways:  # to fill caches
+            for way in ways:  # Warm up each implementation with a run that is not measured.
                 run(way, count)
             for _ in range(rounds):
                 for side, way in enumerate(ways):

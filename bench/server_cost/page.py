@@ -1,4 +1,4 @@
-"""The tables of what operations cost a server."""
+"""Format the results of the server cost benchmark as Markdown tables."""
 
 from __future__ import annotations
 
@@ -13,7 +13,10 @@ from .costs import BYTES, OPERATION, TIME, BothWays, Costs
 
 
 def details(costs: Costs) -> str:
-    """Return the table of one kind of server, with the medians of both ways and their ratio."""
+    """Return a table that compares holdfast with hand-written code on one server.
+
+    For each operation, it shows the median cost of both implementations, and the ratio between them.
+    """
     head = [""]
     for kind in next(iter(costs.values())):
         head += [f"{kind} by hand", kind, "ratio"]
@@ -25,7 +28,11 @@ def details(costs: Costs) -> str:
 
 
 def updated(page: str, found: Mapping[str, Costs]) -> str:
-    """Return the text of docs/measured/servers.md with the ratios of these servers, which are given by their titles."""
+    """Return ``page``, the text of docs/measured/servers.md, with new results in its table.
+
+    ``found`` maps each server's display name to its measurements. The table shows holdfast's costs divided by
+    those of hand-written code.
+    """
     rows = [
         [operation, *(", ".join(_ratio(costs[operation][kind]) for kind in (TIME, BYTES)) for costs in found.values())]
         for operation in OPERATION

@@ -1,4 +1,4 @@
-"""Servers whose processor time and written bytes can be read."""
+"""Start servers for a benchmark, and provide functions that read their CPU time and how many bytes they wrote."""
 
 from __future__ import annotations
 
@@ -26,14 +26,17 @@ from .by_hand import ByHand, OnEtcd, OnPostgres, OnRedis, OnSqlite, OnZooKeeper
 
 
 class Measured(NamedTuple):
-    """A running server: its URL, and functions that return what it has spent until now."""
+    """A running server's URL, with functions that read how much CPU time it has used and how much it has written."""
 
     url: str
     cpu_us: Callable[[], float]
     written: Callable[[], float]
-    """Returns the bytes that were written to the log from which the server would recover."""
+    """Returns how many bytes the server has written to its write-ahead log so far."""
     in_scripts_us: Callable[[], float] | None = None
-    """Returns the time that Redis has spent in scripts. That is all the time of a renewal or a put, in both ways."""
+    """Returns how many microseconds Redis has spent running Lua scripts so far.
+
+    Renewing a lease and writing a value run entirely in scripts, both in holdfast and in the hand-written code.
+    """
 
 
 def cpu_us(server: ServerProcess) -> Callable[[], float]:
@@ -58,7 +61,7 @@ def _redis() -> Iterator[Measured]:
 
 @contextlib.contextmanager
 def _postgres() -> Iterator[Measured]:
-    # Other work of the server would be counted, too.
+    # Turn off autovacuum and full-page writes. Their CPU time and log bytes would distort the measurement.
     with (
         serving(lambda folder: PostgresServer(folder, "autovacuum=off", "full_page_writes=off")) as server,
         executing(server.url) as ask,
@@ -85,7 +88,7 @@ def _etcd() -> Iterator[Measured]:
 
 @contextlib.contextmanager
 def _zookeeper() -> Iterator[Measured]:
-    # The log grows in small steps, so that little of it is empty.
+    # ZooKeeper pads its transaction log with zeros in advance. A small preAllocSize leaves less padding to read.
     with serving(
         lambda folder: ZooKeeperServer(folder, "maxSessionTimeout=120000\n", "-Dzookeeper.preAllocSize=64")
     ) as server:
@@ -99,7 +102,11 @@ def _zookeeper() -> Iterator[Measured]:
 
 @contextlib.contextmanager
 def _sqlite() -> Iterator[Measured]:
-    """SQLite runs in this process, so the time includes the Python code on both sides."""
+    """Yield a temporary SQLite database, with functions that read the CPU time used and the bytes written.
+
+    SQLite runs inside this process. The CPU time therefore includes Python code, for holdfast
+    and hand-written locks alike.
+    """
 
     def written() -> float:
         return float(Path("/proc/self/io").read_text().split("wchar: ")[1].split()[0])
@@ -109,7 +116,9 @@ def _sqlite() -> Iterator[Measured]:
 
 
 class Kind(NamedTuple):
-    """A kind of server, and how to lock by hand there."""
+    """A type of server to benchmark: how to start it, and how to create the hand-written
+    locks to compare holdfast with.
+    """
 
     title: str
     serve: Callable[[], AbstractContextManager[Measured]]

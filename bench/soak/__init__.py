@@ -1,6 +1,11 @@
-"""The soak test: do the same work on each engine for a while, and fail if memory or other resources keep growing.
+"""A soak test: repeat lock operations on each backend, and fail if memory or other resources leak.
 
-`make soak` runs it. `work` has the kinds of work, `client` the process that does it, `sites` the engines and what they
-store, and `limits` how much may grow and why. `measure` compares a later state with an earlier one, and `page` prints
-the results.
+`make soak` runs it. The package has these modules:
+
+- `work` defines the workloads.
+- `client` runs a workload in a child process.
+- `sites` starts the backends and measures what they store.
+- `limits` says how much each resource may grow, and why.
+- `measure` compares resource usage early and late in a run.
+- `page` formats the results.
 """

@@ -1,4 +1,7 @@
-"""Work on every engine, and fail if something grows that should not: ``python -m bench.soak``, or `make soak`."""
+"""Run the soak test: repeat lock operations on every backend, and fail if memory or other resources leak.
+
+Start it with ``python -m bench.soak`` or `make soak`.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ HELD: Mapping[str, int] = {
     "etcd": 4_000,
     "postgres": 5_000,
 }
-"""The number of locks that are held on each engine by default."""
+"""For each backend, how many locks the soak test holds at once, unless --held is given."""
 
 COUNTS: Mapping[str, int] = {
     "names": 3_000,
@@ -38,18 +41,22 @@ COUNTS: Mapping[str, int] = {
     "cancellations": 3_000,
     "clients": 300,
 }
-"""The number of operations in the other parts by default."""
+"""How many operations each workload of the soak test performs, unless --count is given."""
 
 CYCLE: Mapping[str, int] = {"zookeeper": 3 * 4096, "etcd": 3 * 4096}
-"""The number of names after which a client's cache has the same state again.
+"""For these backends, the number of lock names in a soak test is rounded up to a multiple of this value.
 
-Clients of these engines remember up to 4,096 names and then start over. So the work uses a multiple of that number, and
-the states that are compared are equivalent.
+Their clients cache up to 4,096 lock names and then start over. The test compares memory usage after a third of the
+names and after all of them. The rounding makes the cache equally full at both points.
 """
 
 
 def count_of(engine: str, part: str, held: int | None, count: int | None) -> int:
-    """Return a text that says how many locks were held, or how many operations were done."""
+    """Return how many operations the soak test's workload ``part`` should perform on the backend ``engine``.
+
+    For the workload "held", this is the number of locks to hold, and ``held`` overrides the default. For all others,
+    ``count`` overrides it. The result may be rounded up, as `CYCLE` explains.
+    """
     if part == "held":
         return held or HELD[engine]
     wanted = count or COUNTS[part]

@@ -26,10 +26,10 @@ from .limits import Stored
 from .work import Work
 
 STEP = 500
-"""The number of operations after which the process reports."""
+"""How many operations the test's child process is asked to perform in one batch."""
 
 STUCK_S = 120.0
-"""How long this number of operations may take."""
+"""How many seconds to wait for an answer from the test's child process before considering it stuck."""
 
 
 class Failed(Exception):
@@ -41,17 +41,17 @@ class Own(NamedTuple):
 
     memory_mb: float
     objects: int
-    """The number of memory blocks that Python has allocated. This is exact, unlike the memory of the process."""
+    """The number of memory blocks that Python has allocated. It is a more exact sign of a leak than ``memory_mb``."""
     descriptors: int
     threads: int
     stored: Stored | None
-    """What the engine stores, if it runs in this process."""
+    """How many entries holdfast's in-memory backend stores in the test process, or None with any other backend."""
 
 
 class Client:
-    """A process that uses locks for a long time, to find out whether its resources grow.
+    """Controls a child process that uses locks for a long time, so that it can be checked for resource leaks.
 
-    As a context manager, it ends the process.
+    Leaving the ``with`` block terminates the process.
     """
 
     def __init__(self, work: type[Work], url: str) -> None:
@@ -76,9 +76,11 @@ class Client:
         self._process.close()
 
     def do(self, numbers: range, until: float = float("inf")) -> int:
-        """Let the process do the operations with these numbers, but begin none after ``until``.
+        """Have the child process run one operation of its workload for each number in
+        ``numbers``. Return how many it ran.
 
-        Return how many were done. Raises `Failed`.
+        Operations run in batches. No batch starts after ``until``, a `time.monotonic` time. Raises `Failed` if the
+        process reports an error, hangs or dies.
         """
         for start in range(0, len(numbers), STEP):
             if time.monotonic() >= until:
@@ -87,7 +89,7 @@ class Client:
         return len(numbers)
 
     def own(self) -> Own:
-        """Return the resources that the process uses now."""
+        """Return the child process's current resource usage, such as its memory, threads and open files."""
         found: Own = self._request("own")
         return found
 
@@ -97,12 +99,12 @@ class Client:
         return found
 
     def lost(self) -> int:
-        """Return how many locks the process should hold but does not."""
+        """Return how many locks the child process has lost, or failed to acquire, during the test."""
         found: int = self._request("lost")
         return found
 
     def close(self) -> None:
-        """Close holdfast's clients in the process, but keep the process."""
+        """Tell the child process to close its holdfast clients. The process keeps running."""
         self._request("close")
 
     def _request(self, command: object) -> Any:
@@ -122,7 +124,7 @@ class Client:
         return answer
 
     def _stacks(self) -> str:
-        """Let the process print the stacks of its threads."""
+        """Make the child process print a stack trace of each thread. Return a note about this for an error message."""
         if not hasattr(faulthandler, "register") or self._process.pid is None:
             return "this system cannot print the stacks of its threads"
         os.kill(self._process.pid, signal.SIGUSR1)
@@ -131,11 +133,16 @@ class Client:
 
 
 def _serve(pipe: Connection, kind: type[Work], url: str) -> None:
-    """Answer commands until the pipe is closed. An error is answered with its traceback as text."""
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent process ends this one
+    """Run the child process of a soak test: execute the parent's commands from ``pipe`` until the pipe is closed.
+
+    If a command raises an exception, the reply is the traceback as a string.
+    """
+    # Ignore Ctrl-C. The parent process handles it, and then terminates this child.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
     if hasattr(faulthandler, "register"):
         faulthandler.register(signal.SIGUSR1, file=sys.__stderr__ or 2)
-    logging.getLogger("holdfast").setLevel(logging.CRITICAL)  # each lost lock would be logged
+    # Silence holdfast's logger, which would otherwise print a message for every lost lock.
+    logging.getLogger("holdfast").setLevel(logging.CRITICAL)
     work: Work | None = None
     with contextlib.suppress(EOFError, ConnectionError):
         while True:
@@ -161,7 +168,10 @@ def _serve(pipe: Connection, kind: type[Work], url: str) -> None:
 
 
 def _own(url: str) -> Own:
-    """Measure the resources of this process."""
+    """Measure this process's memory, open file descriptors and threads.
+
+    If ``url`` names the in-memory backend, also count the entries that it stores.
+    """
     stored = _memory(url) if url.startswith("memory:") else None
     for one in gc.get_objects():
         # A cache of a fixed size is no leak. Empty it, so that it does not count as growth while it fills.
@@ -180,13 +190,14 @@ def _own(url: str) -> Own:
 
 
 _had: Counter[str] = Counter()
-"""The number of tombstones that the in-memory engine has had, by its URL."""
+"""For each in-memory backend's URL, a running total of its tombstones, the records of released lock requests."""
 
 
 def _memory(url: str) -> Stored:
-    """Count what the engine in memory stores.
+    """Count the entries stored by the in-memory backend at ``url``, to check for leaks.
 
-    It also remembers released locks for a while. They are removed first, since they are no leak.
+    The backend's temporary records of released locks are not a leak. They are deleted here, and counted
+    separately as expiring entries.
     """
     engine = engine_for(url)
     assert isinstance(engine, MemoryEngine)

@@ -1,4 +1,7 @@
-"""How much resources may grow between two moments of the same work, and why. There is no I/O here."""
+"""Limits on how much memory, threads and other resources may grow during a soak test, with the reason for each.
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -7,14 +10,14 @@ from typing import NamedTuple
 
 
 class Stored(NamedTuple):
-    """How many entries (keys, rows or nodes) a server stores."""
+    """Counts of the entries that a server stores: keys, table rows or ZooKeeper znodes."""
 
     lasting: int
-    """Entries that only a client removes."""
+    """The number of entries that never expire. They stay on the server until a client deletes them."""
     expiring: int
-    """Entries that expire."""
+    """The number of entries on the server that will expire after some time."""
     longest_s: float = 0.0
-    """The longest time until one of them expires."""
+    """The longest remaining lifetime of any expiring entry on the server, in seconds."""
 
 
 class Figures(NamedTuple):
@@ -28,11 +31,17 @@ class Figures(NamedTuple):
     lasting: float
     expiring: float
     longest_s: float
-    """The last three fields have the meanings that `Stored` gives them."""
+    """The longest remaining lifetime of any expiring entry on the server, in seconds.
+
+    ``expiring`` counts such entries, and ``lasting`` counts those that never expire.
+    """
 
 
 class Limit(NamedTuple):
-    """How much the use of a resource may grow: ``each`` for every operation, and ``free`` once."""
+    """A limit on how much a resource, such as memory, may grow during a soak test.
+
+    The allowed growth is ``free + each * operations``.
+    """
 
     what: str
     each: float
@@ -40,7 +49,7 @@ class Limit(NamedTuple):
     why: str
 
     def allows(self, operations: int) -> float:
-        """Return how much the use of the resource may grow by this number of operations."""
+        """Return the total growth in resource usage that this limit allows after ``operations`` operations."""
         return self.free + self.each * operations
 
 
@@ -55,12 +64,15 @@ LIMITS: Mapping[str, Limit] = {
 }
 
 NAME = 1.0
-"""Expiring entries for each name that is used once, on engines that keep the last token of a name for a while."""
+"""How many expiring entries a soak test may leave on the server for each lock name that it uses.
+
+This applies only to backends that remember a lock's last fencing token after the lock is released.
+"""
 
 WAIT = 0.25
-"""Expiring entries for each wait that is given up.
+"""How many expiring entries a soak test may leave on the server, on average, each time it gives up waiting for a lock.
 
-On a busy machine some are interrupted in the middle of a request.
+On a busy machine, some attempts are interrupted in the middle of a request, and those leave an entry behind.
 """
 
 
@@ -85,15 +97,19 @@ def _number(value: float) -> str:
 
 
 RETURNED = ("descriptors", "threads", "lasting", "expiring")
-"""Resources that must be back at their first value after the clients were closed."""
+"""The fields of `Figures` that must return to about their initial values once the test has closed its clients.
+
+"lasting" and "expiring" count the permanent and the temporary entries on the server.
+"""
 
 
 def grown(
     before: Figures, after: Figures, operations: int, *, expiring: float = 0.0, fields: Iterable[str] = LIMITS
 ) -> Iterator[Growth]:
-    """Yield all resources whose use has grown more than allowed.
+    """Compare two snapshots of resource usage, and yield each resource that grew by more than its limit.
 
-    ``expiring`` is the number of entries that each operation may leave for a while.
+    ``operations`` is how many operations ran between the snapshots. Each of them may leave ``expiring`` temporary
+    entries on the server. ``fields`` names the resources to check.
     """
     for field in fields:
         limit = LIMITS[field]

@@ -1,4 +1,8 @@
-"""Run one part of a soak test: compare the resources after a third of the work, after all of it, and after its end."""
+"""Run one workload of a soak test, and check for leaks of memory, threads, file descriptors and server entries.
+
+Usage after a third of the operations is compared with usage after all of them. Then the clients are closed, and usage
+is compared with that at the start.
+"""
 
 from __future__ import annotations
 
@@ -12,29 +16,44 @@ from .sites import Site
 from .work import Held, Work
 
 SETTLE_S = 6.0
-"""A pause before resources are compared, since timers of cancelled calls exist for up to 5 s."""
+"""Seconds to pause before measuring the baseline for a leak check. A cancelled call's timer can linger for 5 s."""
 
 REMOVED_S = 240.0
-"""The time within which clients must remove some old entries."""
+"""How many seconds the test waits for clients to delete a tenth of the server's expired entries.
+
+The wait starts when the test has backdated the entries.
+"""
 
 LEASE_S = 15.0
 RENEWAL_S = LEASE_S / 3
 """The time between two renewals of a lease with the default length."""
 
 WARM_S = 1.5 * RENEWAL_S
-"""The time until each lease was renewed. Before that, leases share some objects and use less memory."""
+"""Seconds to wait until every lock's lease has been renewed at least once.
+
+A lease uses less memory before its first renewal, so an earlier baseline would be too low.
+"""
 
 FEW_S = 2 * LEASE_S
-"""How long a quarter of the locks is held first, to measure the cost of keeping one lock."""
+"""The most seconds for which the test holds only a quarter of its locks, before it acquires the rest.
+
+This gives a baseline for the CPU time per held lock.
+"""
 
 TAKEN_S = 300.0
-"""The time in which all locks must be acquired, unless they are held for longer than that."""
+"""Seconds that the soak test allows for acquiring the locks that it is going to hold.
+
+If the locks are to be held for longer than this, the holding time is the limit instead.
+"""
 
 SUPERLINEAR = 2.0
-"""How much more one lock may cost to keep with all locks than with a quarter of them."""
+"""The largest factor by which CPU time per held lock may rise when the test holds four times as many locks."""
 
 NOTICED_CPU_S = 1.0
-"""CPU times below this are not compared, since other work of the process takes about as much."""
+"""The test checks how CPU time grows with the number of locks only if both samples exceed this many seconds.
+
+Smaller samples are lost in the noise of the process's other work.
+"""
 
 
 class Cpu(NamedTuple):
@@ -49,7 +68,7 @@ class Cpu(NamedTuple):
 
 
 class Kept(NamedTuple):
-    """How many locks were held for some time, and the CPU time that this took."""
+    """A measurement of the CPU time spent on renewing ``locks`` held locks over a period of ``seconds``."""
 
     locks: int
     seconds: float
@@ -62,19 +81,21 @@ class Kept(NamedTuple):
 
 
 class Soaked(NamedTuple):
-    """The results of one part of a long test. If ``problems`` is empty, the part has passed."""
+    """The results of running one soak test workload on one backend. It passed if ``problems`` is empty."""
 
     operations: int
     seconds: float
     cpu: Cpu
     figures: tuple[Figures, ...]
-    """The resources before the clients were opened, after a third of the work, after all of it, and after closing."""
+    """Snapshots of resource usage: at the start, after a third of the run, at its end, and
+    after closing the clients.
+    """
     problems: tuple[str, ...]
     kept: tuple[Kept, ...] = ()
 
 
 class Soak:
-    """One part of a long test, while it runs."""
+    """Runs one soak test workload on one backend, measures resource usage, and records any leaks that it finds."""
 
     def __init__(self, site: Site, client: Client, work: type[Work], patience_s: float) -> None:
         self.site, self.client, self.patience_s = site, client, patience_s
@@ -87,7 +108,7 @@ class Soak:
         self.cpu_before = self.spent()
 
     def resources(self) -> Figures:
-        """Return the resources that the client and the server use now."""
+        """Return the client's current memory, threads and open files, and the server's memory and entry counts."""
         own = self.client.own()
         stored = own.stored or self.site.stored()
         return Figures(own.memory_mb, own.objects, own.descriptors, own.threads, self.site.memory_mb(), *stored)
@@ -98,7 +119,12 @@ class Soak:
         return self.cpu
 
     def compare(self, before: Figures, operations: int, fields: Iterable[str] = LIMITS, when: str = "") -> None:
-        """Report the resources that have grown since ``before``. Growth may take some time to disappear."""
+        """Record a problem for each resource, such as memory, that has grown too much since the snapshot ``before``.
+
+        Growth can be temporary, so keep measuring for about ``self.patience_s`` seconds before recording it.
+        ``operations`` is how many operations ran since the snapshot. ``fields`` names the resources to check, and
+        ``when`` is a prefix for the messages.
+        """
         until, pause_s = time.monotonic() + self.patience_s, 0.05
         while True:
             now = self.resources()
@@ -111,7 +137,10 @@ class Soak:
             self.problems.setdefault(one.limit.what, when + str(one))
 
     def churn(self, count: int) -> None:
-        """Do operations after which nothing may be left on the server."""
+        """Run ``count`` operations of the workload, such as acquiring and releasing a lock, and check for leaks.
+
+        Resource usage after the first third of them is the baseline.
+        """
         warm_up = count // 3
         self.operations += self.client.do(range(warm_up))
         time.sleep(min(SETTLE_S, self.patience_s))
@@ -120,7 +149,10 @@ class Soak:
         self.compare(self.figures[-1], count - warm_up)
 
     def outlive(self) -> None:
-        """Check that clients remove old entries from the server, if that is their task."""
+        """Backdate the server's entries for unused locks, and check that clients then delete them.
+
+        Does nothing on backends where the server expires such entries itself.
+        """
         if not self.site.age():
             return
         until, before = time.monotonic() + REMOVED_S, self.site.stored().expiring
@@ -131,10 +163,16 @@ class Soak:
                 )
                 return
             time.sleep(1)
-            self.client.do(range(1))  # a known name, since removal must not depend on new ones
+            # Keep the client active with a lock name that it has used before. Cleanup must work
+            # even if no new names appear.
+            self.client.do(range(1))
 
     def hold(self, count: int, seconds: float) -> None:
-        """Acquire locks, and hold them for a while."""
+        """Acquire ``count`` locks and hold them for ``seconds`` seconds.
+
+        Record a problem if resources leak, a lock is lost, or the CPU time per lock rises too
+        much with the number of locks.
+        """
         few = count // 4
         self.operations += self.client.do(range(few))
         self.keep(min(FEW_S, seconds / 4))
@@ -157,7 +195,9 @@ class Soak:
             )
 
     def keep(self, seconds: float) -> None:
-        """Hold the current locks for a while, and record the CPU time."""
+        """Sleep for ``seconds`` while the client holds its locks, and record the CPU time
+        that client and server use.
+        """
         before, began = self.spent(), time.monotonic()
         time.sleep(seconds)
         cpu, elapsed_s = self.spent().since(before), time.monotonic() - began
@@ -170,7 +210,7 @@ class Soak:
         self.spent()
 
     def result(self) -> Soaked:
-        """Return the results of this part of the test so far."""
+        """Return the measurements and problems that this soak test run has recorded so far."""
         return Soaked(
             self.operations,
             time.monotonic() - self.began,
@@ -182,9 +222,12 @@ class Soak:
 
 
 def soak(site: Site, work: type[Work], count: int, *, hold_s: float = 0.0, patience_s: float) -> Soaked:
-    """Run one part of a long test: do ``count`` operations, or hold this number of locks for ``hold_s`` seconds.
+    """Run the workload ``work`` against the servers of ``site``, check for resource leaks, and return the results.
 
-    ``patience_s`` is how long growth may take to disappear, for example until a thread has ended.
+    Most workloads perform ``count`` operations. `Held` instead holds ``count`` locks for ``hold_s`` seconds.
+
+    Extra resource usage counts as a leak only if it lasts for ``patience_s`` seconds. This gives a thread
+    time to exit, for example.
     """
     with Client(work, site.url) as client:
         one = Soak(site, client, work, patience_s)

@@ -8,7 +8,7 @@ from typing import Any
 from .measure import Soaked
 
 Results = Mapping[tuple[str, str], Soaked]
-"""The results, by engine and part."""
+"""The results of a soak test, keyed by (backend name, workload name)."""
 
 HEAD = (
     "engine", "part", "operations", "time", "CPU client", "server", "client MB", "blocks", "descriptors", "threads",
@@ -22,7 +22,9 @@ stored: keys, rows or nodes that have no end; expiring: those that have one (the
 
 
 def table(results: Results) -> str:
-    """Return a table with a line for each part of the test, followed by the problems."""
+    """Format soak test results as a table with one row per backend and workload. Any failed
+    checks are listed below it.
+    """
     rows = [HEAD, *(_row(engine, part, one) for (engine, part), one in results.items())]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     form = "  ".join(f"{{:{'<' if at < 2 else '>'}{width}}}" for at, width in enumerate(widths))
@@ -67,7 +69,7 @@ def _problems(results: Results) -> Sequence[str]:
 
 
 def document(results: Results) -> list[dict[str, Any]]:
-    """Return the results as JSON for programs."""
+    """Convert soak test results to a list of dicts that can be written as JSON."""
     moments = ("before", "after_a_third", "after_all", "after_closing")
     return [
         {

@@ -1,4 +1,4 @@
-"""The engines of a soak test with their servers, and how to measure what they store and use."""
+"""Start the servers for each backend of a soak test, and measure their stored entries, memory and CPU time."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from holdfast.lab.servers.zookeeper import ZooKeeperServer
 from .limits import Stored
 
 IDLE_S = 3600.0
-"""How long PostgreSQL keeps the row of a turnstile after its last use."""
+"""How many seconds an unused lock's row stays in PostgreSQL before clients may delete it."""
 
 
 class Site:
-    """The servers that a long test uses, and how to measure what they store.
+    """A backend under a soak test, with methods that measure its servers' stored entries, memory and CPU time.
 
-    This base class is for the engine in memory, which the client process measures itself.
+    This base class is used for the in-memory backend, which has no servers. It reports zero for everything.
     """
 
     keeps_names = False
-    """Whether the engine keeps the last token of each name for a while.
+    """Whether the backend still stores a lock's last fencing token for some time after the lock is released.
 
-    Tokens then rise even if a clock is set back.
+    That keeps tokens increasing even if a clock is set back.
     """
 
     def __init__(self, url: str, servers: Sequence[ServerProcess] = ()) -> None:
@@ -40,13 +40,13 @@ class Site:
         self.servers = servers
 
     def stored(self) -> Stored:
-        """Return how many entries the servers store."""
+        """Return how many keys, rows or znodes the servers store, split into permanent and expiring ones."""
         return Stored(0, 0)
 
     def age(self) -> bool:
-        """Make the stored entries look so old that clients remove them.
+        """Backdate the server's records of unused locks, so that clients will delete them as expired, and return True.
 
-        Return False if the server removes them itself.
+        On backends that expire such records without help from clients, do nothing and return False.
         """
         return False
 
@@ -63,7 +63,10 @@ class Site:
 
 
 class SqliteSite(Site):
-    """An SQLite file with locks, and the files beside it that show which processes use it."""
+    """Measures the SQLite backend in a soak test.
+
+    The stored entries are the database's rows, plus the marker files that show which processes are using the database.
+    """
 
     def __init__(self, file: Path) -> None:
         super().__init__(f"sqlite:///{file}")
@@ -82,13 +85,15 @@ class SqliteSite(Site):
         return Stored(sum(counts.values()) + files, expiring, max(0.0, until - _uptime_s()) if until else 0.0)
 
     def memory_mb(self) -> float:
-        """Return the size of the database file and its log."""
+        """Return the size of the database file plus its write-ahead log, in megabytes."""
         files = (self._file, self._file.with_name(self._file.name + "-wal"))
         return sum(file.stat().st_size for file in files if file.exists()) / 1e6
 
 
 class QuorumSite(Site):
-    """Several independent Redis servers with the same locks."""
+    """Measures the quorum backend in a soak test. That backend stores each lock on several
+    independent Redis servers.
+    """
 
     def stored(self) -> Stored:
         found = Stored(0, 0)
@@ -104,7 +109,9 @@ class QuorumSite(Site):
         return found
 
     def memory_mb(self) -> float:
-        """Return the memory of the stored data, without free memory of the allocator."""
+        """Return the megabytes that the Redis servers have in use. Freed memory that their
+        allocators keep is not counted.
+        """
         total = 0
         for server in self.servers:
             with _redis(server) as client:
@@ -113,15 +120,15 @@ class QuorumSite(Site):
 
 
 class RedisSite(QuorumSite):
-    """One Redis server."""
+    """Measures the stored keys, memory and CPU time of a single Redis server in a soak test."""
 
     keeps_names = True
 
 
 class ZooKeeperSite(Site):
-    """One ZooKeeper server, for a long test.
+    """Measures a ZooKeeper server in a soak test.
 
-    It keeps the node of an empty queue for some time, and then removes it.
+    When nobody holds or waits for a lock, its znode remains for a short while, until ZooKeeper deletes it.
     """
 
     def stored(self) -> Stored:
@@ -129,12 +136,14 @@ class ZooKeeperSite(Site):
         return Stored(nodes - ephemeral + watches, ephemeral)
 
     def memory_mb(self) -> float:
-        """Return the size of the stored data. The size of the Java process would say nothing."""
+        """Return the size of ZooKeeper's stored data in megabytes. The memory of its JVM would
+        be a poor measure of that.
+        """
         (size,) = self._statistics("approximate_data_size")
         return size / 1e6
 
     def _statistics(self, *names: str) -> list[int]:
-        """Return statistics of the server by their names."""
+        """Return the values of the ZooKeeper metrics ``names``, such as "znode_count", from the ``mntr`` command."""
         (server,) = self.servers
         assert isinstance(server, ZooKeeperServer)
         said = dict(line.split("\t")[:2] for line in server.command("mntr").decode().splitlines() if "\t" in line)
@@ -145,7 +154,10 @@ class EtcdSite(Site):
     """One etcd server, for a long test. Keys that are attached to an etcd lease expire."""
 
     def memory_mb(self) -> float:
-        """Return the size of the data that etcd stores, without its history, which is deleted first."""
+        """Compact etcd's history, and then return the size of the remaining data in megabytes.
+
+        The compaction deletes old revisions from the server, so that they are not counted.
+        """
         (server,) = self.servers
         assert isinstance(server, EtcdServer)
         revision = server.status()["header"]["revision"]
@@ -163,7 +175,10 @@ class EtcdSite(Site):
 
 
 class PostgresSite(Site):
-    """One PostgreSQL server, for a long test. Clients may remove the row of a queue an hour after its last use."""
+    """Measures a PostgreSQL server in a soak test.
+
+    A lock's row counts as an expiring entry, because clients may delete it an hour after its last use.
+    """
 
     keeps_names = True
 
@@ -207,7 +222,7 @@ def _uptime_s() -> float:
 
 
 def _anonymous_mb(pid: int) -> float:
-    """Return the memory of a process without mapped files."""
+    """Return how many megabytes of RAM the process ``pid`` uses, not counting memory-mapped files."""
     with contextlib.suppress(OSError):  # the process may have just ended
         for line in Path(f"/proc/{pid}/status").read_text().splitlines():
             if line.startswith("RssAnon"):
@@ -228,7 +243,10 @@ def _cpu_s(pid: int) -> float:
 
 @contextlib.contextmanager
 def serving(name: str) -> Iterator[Site]:
-    """Start the servers of one kind, and yield them for a long test. Raises `NotInstalled`."""
+    """Start the servers for the backend ``name``, such as "redis", and yield a `Site` that measures them.
+
+    Raises `NotInstalled` if the server program is not installed.
+    """
     with tempfile.TemporaryDirectory(prefix="holdfast-soak-") as path:
         folder = Path(path)
         if name == "memory":
@@ -245,7 +263,7 @@ def serving(name: str) -> Iterator[Site]:
 
 
 def _zookeeper(folder: Path) -> ZooKeeperServer:
-    """Return a ZooKeeper server that removes empty containers every second instead of every minute."""
+    """Return a ZooKeeper server that deletes childless container znodes every second, instead of every minute."""
     often = ("-Dznode.container.checkIntervalMs=1000", "-Dznode.container.maxPerMinute=1000000")
     return ZooKeeperServer(folder, "", *often)
 

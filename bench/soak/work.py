@@ -1,4 +1,4 @@
-"""The kinds of work of a soak test. A process repeats one kind with the same clients."""
+"""The workloads of a soak test. Each repeats one lock operation many times in a single process, to reveal leaks."""
 
 from __future__ import annotations
 
@@ -15,26 +15,34 @@ from holdfast.hooks import Event
 from holdfast.sync import Lease
 
 AT_ONCE = 32
-"""The number of tasks that wait together before they are cancelled."""
+"""How many asyncio tasks the cancellation workload starts at once. They all request a busy
+lock and are then cancelled.
+"""
 
 
 class Work:
-    """Numbered operations that a long test repeats on one server. No number is used twice."""
+    """The base class for soak test workloads. A workload repeats one lock operation many times, to reveal leaks.
+
+    Each repetition gets a sequence number, from which it can build a unique lock name.
+    """
 
     names = False
-    """Whether each operation uses a new name."""
+    """Whether this workload uses a new lock name for every repetition."""
     gives_up = False
-    """Whether the operations wait for locks and give up."""
+    """Whether this workload abandons attempts to acquire a lock, through a timeout or a cancellation."""
 
     def __init__(self, url: str) -> None:
         self.url = url
 
     def do(self, numbers: range) -> None:
-        """Do the operations with these numbers."""
+        """Perform this workload's lock operation once for each sequence number in ``numbers``.
+
+        A subclass may use the number to vary the operation, for example to build a unique lock name.
+        """
         raise NotImplementedError
 
     def lost(self) -> int:
-        """Return how many locks should be held but are not."""
+        """Return how many locks this workload meant to keep holding, but has lost or failed to acquire."""
         return 0
 
     def close(self) -> None:
@@ -42,7 +50,10 @@ class Work:
 
 
 class Names(Work):
-    """An operation of a long test: acquire and release a lock with a new name, in every possible way."""
+    """A soak test workload that acquires and releases locks, using a new lock name each time.
+
+    It cycles through four styles of doing so, such as ``try_acquire`` and a ``with`` block.
+    """
 
     names = True
 
@@ -71,7 +82,10 @@ class Names(Work):
 
 
 class OnLoop(Work):
-    """Operations of a long test that run in one task, on an event loop in a thread of its own."""
+    """The base class for soak test workloads that use asyncio.
+
+    The workload runs as a single task, on an event loop in a background thread.
+    """
 
     def __init__(self, url: str) -> None:
         super().__init__(url)
@@ -81,11 +95,13 @@ class OnLoop(Work):
         self._thread.start()
 
     async def some(self, client: aio.Client, numbers: range) -> None:
-        """Do the operations with these numbers on the event loop."""
+        """Perform this workload's lock operation with the asyncio ``client``, once for each
+        sequence number in ``numbers``.
+        """
         raise NotImplementedError
 
     def on_event(self, event: Event) -> None:
-        """Receive an event of the client's locks."""
+        """Handle a lock event from the client, such as "waiting". Does nothing unless a subclass overrides it."""
 
     async def _serve(self) -> None:
         async with aio.connect(self.url, hooks=[self.on_event]) as client:
@@ -108,7 +124,7 @@ class OnLoop(Work):
 
 
 class AsyncNames(OnLoop):
-    """An operation of a long test: acquire and release a lock with a new name, in a single task of asyncio."""
+    """A soak test workload in which one asyncio task acquires and releases locks, using a new lock name each time."""
 
     names = True
 
@@ -124,7 +140,9 @@ class AsyncNames(OnLoop):
 
 
 class Timeouts(Work):
-    """An operation of a long test: wait for a lock that another client holds, and give up after some milliseconds."""
+    """A soak test workload that repeatedly requests a lock held by another client, and
+    times out within milliseconds.
+    """
 
     gives_up = True
 
@@ -148,9 +166,10 @@ class Timeouts(Work):
 
 
 class Cancellations(OnLoop):
-    """An operation of a long test: cancel a task that acquires a lock.
+    """A soak test workload that cancels asyncio tasks while they try to acquire a busy lock.
 
-    Half of the tasks are cancelled in their first request, and half while they wait.
+    Half of the tasks are cancelled right after they start, during their first request to the server. The rest are
+    cancelled while they wait in the lock's queue.
     """
 
     gives_up = True
@@ -188,9 +207,9 @@ class Cancellations(OnLoop):
 
 
 class Clients(Work):
-    """An operation of a long test: open a client, take a lock and close the client.
+    """A soak test workload that repeatedly opens a client, acquires and releases a lock, and closes the client.
 
-    Threads and asyncio take turns.
+    It alternates between the blocking client and the asyncio client.
     """
 
     def do(self, numbers: range) -> None:
@@ -207,7 +226,7 @@ class Clients(Work):
 
 
 class Held(Work):
-    """An operation of a long test: acquire a lock and keep it."""
+    """A soak test workload that acquires many different locks, and holds them all until it is closed."""
 
     names = True
 

@@ -1,7 +1,12 @@
-"""Compare the store with redis-py's RedisCluster and pymemcache's HashClient while nodes fail: ``python -m
-bench.store``.
+"""Benchmark holdfast's key-value store against redis-py's RedisCluster and pymemcache's HashClient.
 
-`clients` are the libraries, each with servers of its own. `speed` measures single calls. `load` keeps a client busy and
-checks what it reads, `deaths` kills or pauses a node meanwhile, and `growth` adds one. `bulk` imports and scans
-many keys. `page` writes the results.
+The benchmark includes node failures. Run it with ``python -m bench.store``. The package has these modules:
+
+- `clients` wraps each library, and starts separate servers for it.
+- `speed` measures the latency of individual calls.
+- `load` keeps a client busy, and checks the values that it reads.
+- `deaths` kills or pauses a node under that load.
+- `growth` adds a node.
+- `bulk` imports and scans many keys.
+- `page` formats the results.
 """

@@ -1,6 +1,7 @@
-"""Measure the store: ``python -m bench.store [--quick] [--part NAME]``, or `make bench-store`.
+"""Benchmark holdfast's key-value store: ``python -m bench.store [--quick] [--part NAME]``, or `make bench-store`.
 
-The full run takes up to 15 minutes, and writes docs/measured/store.md. A quick run, or one of some parts, only prints.
+A full run takes up to 15 minutes, and writes docs/measured/store.md. With --quick or --part,
+the results are only printed.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from . import clients, deaths, growth, load, page, speed
 PAGE = Path(__file__).parents[2] / "docs" / "measured" / "store.md"
 PARTS = ("speed", "deaths", "growth", "million")
 QUICK = {"rounds": 3, "seconds": 6.0, "keys": 2000, "million": 20_000}
-"""The sizes of a quick run, which shows that everything is measured. Its figures are rough."""
+"""The smaller settings used by --quick. Such a run checks that the benchmark works, but gives only rough numbers."""
 
 
 def main() -> None:

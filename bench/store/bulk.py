@@ -19,10 +19,11 @@ VALUE = b"v" * 100
 
 
 class Bulk(NamedTuple):
-    """How many seconds some work on all ``keys`` took.
+    """How many seconds it took to import ``keys`` keys from a Redis server into holdfast's store, and to scan them.
 
-    ``import_s`` includes the check, for which all keys are read again. ``plain_scan_s`` is redis-py's scan of the one
-    server from which they came. ``imported`` and ``scanned`` are the keys that the check and the scan found.
+    ``import_s`` includes reading all keys again to verify them, and ``imported`` is the number that matched.
+    ``scanned`` is the number of keys that the scan found. For comparison, ``plain_scan_s`` is how long redis-py took
+    to scan the original server.
     """
 
     keys: int
@@ -34,7 +35,10 @@ class Bulk(NamedTuple):
 
 
 def measure(store: ShardedStore, keys: Sequence[str]) -> Bulk:
-    """Copy these keys from one Redis server into an empty store, and scan them there."""
+    """Measure how long it takes to import ``keys`` into the empty ``store``, and then to scan the store.
+
+    The keys are imported from a temporary Redis server, which this function starts and fills.
+    """
     import redis
 
     with (

@@ -1,4 +1,4 @@
-"""The libraries to compare, each with five or six servers, and one interface for all."""
+"""Adapters that give the benchmarked key-value libraries a common interface, and start servers for each of them."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from holdfast.lab.servers.redis_deployments import RedisCluster
 from holdfast.lab.servers.several import ServerGroup
 
 TIMEOUT_S = 0.25
-"""How long the other libraries wait for a server. By default they wait forever."""
+"""The socket timeout for redis-py and pymemcache, in seconds. By default they would wait forever."""
 
 CLUSTER_TIMEOUT_MS = 1000
-"""After this time without an answer the servers of a cluster consider a node dead. Their default is 15 s."""
+"""Redis Cluster considers a node dead if it does not answer for this many milliseconds. Redis's default is 15 s."""
 
 DEAD_S = 5.0
-"""How long HashClient does not use a server after a failure. Its default is 60 s."""
+"""How many seconds pymemcache's HashClient avoids a server that has failed. This overrides its default of 60 s."""
 
 
 class Client(Protocol):
-    """The calls of a key-value library that are measured."""
+    """The interface through which the benchmark calls each key-value library."""
 
     def get(self, key: str) -> bytes | None: ...
 
@@ -41,9 +41,10 @@ class Client(Protocol):
 
 
 class Kind(NamedTuple):
-    """A key-value library to measure.
+    """A key-value library to benchmark, with functions that create its servers and connect to them.
 
-    If ``keeps``, no acknowledged value may be missing. Outdated values are errors for all libraries.
+    ``keeps`` is true if the library is expected never to lose an acknowledged write. A missing value then counts as an
+    error. A stale value counts as an error for every library.
     """
 
     title: str
@@ -53,13 +54,15 @@ class Kind(NamedTuple):
 
     @contextlib.contextmanager
     def serve(self) -> Iterator[Sequence[ServerProcess]]:
-        """Start the servers for this library, and yield them."""
+        """Start the Redis or memcached servers that the benchmarked library needs, and
+        yield them. Stop them on exit.
+        """
         with tempfile.TemporaryDirectory() as folder, self.servers(Path(folder)) as servers:
             yield servers.servers
 
 
 class Bare:
-    """redis-py's client of a single server."""
+    """An adapter for plain redis-py with a single server. It is the baseline for the benchmark's timings."""
 
     def __init__(self, server: RedisServer) -> None:
         import redis
@@ -73,7 +76,7 @@ class Bare:
 
 
 class Cluster:
-    """redis-py's client of a cluster."""
+    """An adapter that lets the benchmark call redis-py's `RedisCluster`."""
 
     def __init__(self, servers: Sequence[RedisServer]) -> None:
         import redis.cluster
@@ -88,7 +91,7 @@ class Cluster:
 
 
 class Memcached:
-    """pymemcache's client of several servers."""
+    """An adapter that lets the benchmark call pymemcache's `HashClient`, which spreads keys over several servers."""
 
     def __init__(self, servers: Sequence[Any]) -> None:
         from pymemcache.client.hash import HashClient
@@ -100,7 +103,7 @@ class Memcached:
         self.get, self.get_many = self._client.get, self._client.get_many
 
     def close(self) -> None:
-        # HashClient's own `close` raises an error while it takes a server for dead.
+        # Close each server's client directly, because `HashClient.close` raises an error if a server is marked as dead.
         for client in self._client.clients.values():
             client.close()
 
@@ -112,7 +115,7 @@ class Memcached:
 
 
 def urls(servers: Sequence[RedisServer]) -> dict[str, str]:
-    """Return the URL of each server by its name."""
+    """Return a dict that maps the node names "n0", "n1" and so on to the URLs of ``servers``."""
     return {f"n{number}": server.url for number, server in enumerate(servers)}
 
 

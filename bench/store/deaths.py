@@ -1,4 +1,4 @@
-"""Measure some seconds of load in which a node is killed or paused, and comes back."""
+"""Measure a key-value store's latency and errors under load, while one node is killed or paused and then restored."""
 
 from __future__ import annotations
 
@@ -16,16 +16,18 @@ from .load import LANES, Done, Lane, run
 
 LOAD_S = 24.0
 STRIKE, BACK = 1 / 6, 7 / 12
-"""The parts of that time after which the node fails, and after which it is back. A killed node comes back empty."""
+"""When the node fails and when it is restored, as fractions of the run's duration. A killed node restarts empty."""
 
 FAILOVER_S = 2.0
-"""Hits are counted from this time after the failure on."""
+"""Seconds allowed for failover after a node is killed or paused. Only later reads count towards the hit rate."""
 
 KILLED, STOPPED = "SIGKILLed", "SIGSTOPped"
 
 
 class Second(NamedTuple):
-    """The calls that began in one second: median and 99th percentile of their times, and how many failed."""
+    """Statistics for the calls that started in one second of a run: median and p99
+    latency, failures and total count.
+    """
 
     half_s: float
     p99_s: float
@@ -34,9 +36,10 @@ class Second(NamedTuple):
 
 
 class Outage(NamedTuple):
-    """The results of a run in which a node failed and came back.
+    """The results of a benchmark run in which a node failed and was later restored.
 
-    ``struck_at`` and ``back_at`` are the seconds in which that happened.
+    ``seconds`` has the statistics for each second of the run. ``struck_at`` is the index in it at which the node
+    failed, and ``back_at`` the index at which it was restored.
     """
 
     seconds: Sequence[Second]
@@ -47,18 +50,21 @@ class Outage(NamedTuple):
     troubles: Counter[str]
     wrong: Counter[str]
     hits: float
-    """The share of keys that were found after the failover."""
+    """The hit rate after the failover: the fraction of key lookups that returned a value."""
     longest_s: float
-    """The length of the longest operation."""
+    """The latency of the slowest call to the store during the run, in seconds."""
 
     @property
     def struck(self) -> Second:
-        """The second in which the node failed."""
+        """The latency and error statistics for the second in which the benchmark killed or paused a node."""
         return self.seconds[self.struck_at]
 
 
 def measure(kind: Kind, how: str, seconds: float = LOAD_S) -> Outage:
-    """Use a key-value store while one node fails in the way ``how``, and return the results."""
+    """Put a key-value store under load, make one node fail for a while, and return latency and error statistics.
+
+    ``kind`` is the library to test. ``how`` is `KILLED` to kill the node, or `STOPPED` to pause it.
+    """
     with kind.serve() as servers, contextlib.closing(kind.connect(servers)) as client:
         lanes = [Lane(client, number, keeps=kind.keeps) for number in range(LANES)]
         for lane in lanes:
@@ -71,7 +77,10 @@ def measure(kind: Kind, how: str, seconds: float = LOAD_S) -> Outage:
 
 
 def summary(done: Sequence[Done], strike_s: int, back_s: int) -> Outage:
-    """Summarise the calls of a run in which a node failed and came back."""
+    """Compute latency and error statistics from ``done``, the records of all calls to the store during a run.
+
+    A node failed ``strike_s`` seconds into the run, and was restored at ``back_s`` seconds.
+    """
     after = [one for one in done if one.at_s >= strike_s + FAILOVER_S]
     hits, misses = sum(one.hits for one in after), sum(one.misses for one in after)
     by_second: list[list[Done]] = [[] for _ in range(int(done[-1].at_s) + 1)]

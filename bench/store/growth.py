@@ -1,4 +1,7 @@
-"""Measure what it costs to add a fifth node to a store, for its users and for the process that moves the data."""
+"""Measure what happens when holdfast's key-value store grows from four nodes to five.
+
+The results include the latency and errors that clients see, and the time and memory needed to move the data.
+"""
 
 from __future__ import annotations
 
@@ -31,18 +34,24 @@ import atexit, pathlib
 from holdfast.cli import main
 atexit.register(lambda: print(pathlib.Path("/proc/self/status").read_text()))
 main()"""
-"""Runs the command `holdfast`, and prints the memory statistics of its process at the end.
+"""A Python script that runs the `holdfast` command, and prints its own memory statistics on exit.
 
-`ru_maxrss` of a child process cannot be used, since it starts with the size of this process, which is large.
+The benchmark cannot use the child's `ru_maxrss` instead. That value starts at the size of the
+parent process, which is large.
 """
 BATCH = 1000
 
 
 class Growth(NamedTuple):
-    """What it took to add a node to a store.
+    """Measurements from adding a node to holdfast's key-value store and moving data to it.
 
-    ``planned`` and ``copied`` count records, and ``mover_bytes`` is the most memory that the move used. ``failed`` and
-    ``wrong`` count operations during the move. ``bulk`` is the result of the import, if the store was filled by one.
+    ``planned`` is how many records needed copying, and ``copied`` is how many were copied. ``mover_bytes`` is the peak
+    memory of the process that moved them.
+
+    ``failed`` counts the client calls that raised an error during the move. ``wrong`` counts those that found a value
+    stale, missing or incorrect.
+
+    ``bulk`` has the timings for filling the store from a Redis server beforehand, or is None if it was filled directly.
     """
 
     keys: int
@@ -58,9 +67,10 @@ class Growth(NamedTuple):
 
 
 def measure(keys: int, *, loaded: bool, quiet_s: float = QUIET_S, effort: float = 0.5) -> Growth:
-    """Fill a store with ``keys`` keys, add a node, and return the results.
+    """Fill a store with ``keys`` keys, add a node, and measure the time and memory needed to move data to it.
 
-    If ``loaded``, clients are busy meanwhile. Otherwise the store is filled by an import, which is measured as well.
+    With ``loaded=True``, threads read and write during the move, and their latency is measured. Otherwise, the store is
+    filled by an import from Redis, and that import is timed too.
     """
     with tempfile.TemporaryDirectory() as folder, QuorumServers(Path(folder)) as servers:
         engine, nodes = f"sqlite:///{folder}/cell.db", urls(servers.servers)
@@ -97,7 +107,10 @@ def measure(keys: int, *, loaded: bool, quiet_s: float = QUIET_S, effort: float 
 
 
 def _moved(engine: str, node: str, effort: float) -> tuple[float, int]:
-    """Add a node with the command `holdfast store apply`. Return the seconds and the bytes of memory that it took."""
+    """Add a node by running `holdfast store apply`. Return that command's run time in seconds and peak memory in bytes.
+
+    ``effort`` is the fraction of its time that the command may spend copying data.
+    """
     began = time.monotonic()
     command = ["store", "apply", NAME, "--engine", engine, "--add", node, "--effort", str(effort)]
     mover = subprocess.run([sys.executable, "-c", MOVER, *command], capture_output=True, text=True, check=False)
@@ -108,7 +121,11 @@ def _moved(engine: str, node: str, effort: float) -> tuple[float, int]:
 
 
 def _copies(map: StoreMap, names: Sequence[str], after: dict[str, str]) -> int:
-    """Return how many records have to be copied to a node that does not have them."""
+    """Return how many record copies are needed when a store's set of nodes changes.
+
+    ``map`` is the store's current layout, and ``names`` are its keys. ``after`` maps the names of all nodes after the
+    change to their URLs. A key counts once for each node that must newly store it.
+    """
     changed = StoreMap.static(after, name=map.name, partitions=map.partitions)
     joining = [
         len(set(changed.sets(partition)[0]).difference(map.sets(partition)[0])) for partition in range(map.partitions)

@@ -1,4 +1,7 @@
-"""Generate load on one client at an even pace. Each thread has its own keys, so it knows which values are correct."""
+"""Send a steady stream of reads and writes to a key-value store, from several threads that share one client.
+
+Each thread uses its own keys, so it knows which values are correct.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from typing import NamedTuple
 from .clients import Client
 
 LANES, KEYS, PACE_S = 8, 250, 0.02
-"""The threads, the keys of each, and the seconds between its operations: 400 operations a second in all."""
+"""`LANES` threads each use `KEYS` keys, and make a call every `PACE_S` seconds. That is 400 calls a second in total."""
 
 MANY = 20
 SIZE = 100
@@ -24,9 +27,10 @@ Event = tuple[float, Callable[[], object]]
 
 
 class Done(NamedTuple):
-    """One call to a key-value store. ``at_s`` counts from the beginning of the measurement.
+    """A record of one finished call to a key-value store.
 
-    ``trouble`` is the type of the error that was raised, and ``wrong`` says what was wrong with a value.
+    ``at_s`` is when the call started, in seconds since the run began. ``trouble`` is the name of the exception that it
+    raised, if any. ``wrong`` is set if the call read a bad result, for example to "stale" or "lost".
     """
 
     at_s: float
@@ -38,22 +42,32 @@ class Done(NamedTuple):
 
 
 class Lane:
-    """The keys of one thread, and the values that it must read. If ``keeps``, a missing value is an error, too."""
+    """Reads and writes the keys that belong to one load-generating thread, and checks each value that it reads.
+
+    A stale value always counts as an error. With ``keeps=True``, a missing value does too.
+    """
 
     def __init__(self, client: Client, number: int, *, keeps: bool) -> None:
         self._client, self._keeps = client, keeps
         self.keys = [f"{number}:{key}" for key in range(KEYS)]
-        self._least: dict[str, int] = {}  # the number of the latest value that was acknowledged or read
+        # Each written value contains a sequence number. For each key, this is the highest one acknowledged or read so
+        # far. A read that returns a lower one is stale.
+        self._least: dict[str, int] = {}
         self._written = 0
         self._random = random.Random(number)
 
     def fill(self) -> None:
-        """Write all keys of this thread once."""
+        """Write an initial value to the store for every key in ``self.keys``."""
         for key in self.keys:
             self._set(key)
 
     def step(self, count: int) -> tuple[str, int, int]:
-        """Read or write a key. Return what was wrong with a value, and the numbers of found and missing keys."""
+        """Make one call to the store: a write, a read, or a read of many keys. The call's
+        sequence number ``count`` decides.
+
+        Return ``(problem, hits, misses)``. The problem is a word such as "stale" if a read gave a bad result, and
+        otherwise empty. Hits and misses count the keys that were found and not found.
+        """
         if count % EVERY_NTH_SETS == 0:
             self._set(self._random.choice(self.keys))
             return "", 0, 0
@@ -92,9 +106,10 @@ def run(
     events: Sequence[Event] = (),
     until: Callable[[], bool] = lambda: False,
 ) -> list[Done]:
-    """Let all threads read and write for ``seconds`` seconds, and return their calls sorted by the beginning.
+    """Read and write a store from one thread per item of ``lanes``. Return a record of each call, sorted by start time.
 
-    This ends early when ``until()`` is true.
+    The run lasts ``seconds`` seconds, or until ``until()`` is true. ``events`` are pairs of a time and a function. Each
+    function is called that many seconds into the run.
     """
     began = time.monotonic()
     found: list[list[Done]] = [[] for _ in lanes]
@@ -117,7 +132,8 @@ def _drive(lane: Lane, began: float, seconds: float, until: Callable[[], bool], 
     while (now := time.monotonic()) < began + seconds and not until():
         if due > now:
             time.sleep(due - now)
-        due = max(due + PACE_S, time.monotonic() - PACE_S)  # operations that a slow call has delayed are skipped
+        # Schedule the next call. After a slow call, skip ahead instead of catching up in a burst.
+        due = max(due + PACE_S, time.monotonic() - PACE_S)
         count += 1
         started = time.monotonic()
         trouble, wrong, hits, misses = "", "", 0, 0

@@ -1,4 +1,6 @@
-"""Write the page of `make bench-store`: the targets, and the results of all libraries."""
+"""Format the report of `make bench-store`: whether holdfast meets its performance targets,
+and each library's results.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,7 @@ from .growth import Growth
 from .speed import COUNTERS, COUNTS, FLOOR, GET, INCR, MANY, ONE, SET, Speeds, median_us
 
 AROUND = (-1, 0, 1, 2, 4)
-"""The seconds to show, relative to the failure of a node or its return."""
+"""The columns of the latency tables in the report, as offsets in seconds from when a node fails or is restored."""
 
 P99_S, SUCCESS, HITS = 0.25, 0.999, 0.99
 RATIO_GET, RATIO_MANY, RATIO_SET = 1.2, 1.3, 2.0
@@ -24,7 +26,7 @@ MILLION_S, MORE_MEMORY = 300.0, 1.5
 
 
 class Target(NamedTuple):
-    """An aim of the benchmark, and the measured result."""
+    """A performance target, together with the measured value and whether the target was met."""
 
     what: str
     aim: str
@@ -33,10 +35,10 @@ class Target(NamedTuple):
 
 
 class Found(NamedTuple):
-    """All results of the benchmark. Measurements that were not made are missing.
+    """All results of the key-value store benchmark. A field is None or empty if its measurement was skipped.
 
-    ``deaths`` has results by library and kind of failure. ``growth`` was measured under load, and ``million``
-    with many keys.
+    ``deaths`` has the results of node failures, keyed by library and type of failure. ``growth`` has the results of
+    adding a node under load. ``million`` has those of adding a node to an idle store with very many keys.
     """
 
     speeds: Speeds | None
@@ -111,7 +113,7 @@ def _bulk(found: Found) -> Iterator[Target]:
             yield Target(f"{bulk.keys:,} keys: {what}", aim, reached, count == bulk.keys and took_s <= MILLION_S)
 
 
-# -- details
+# -- the report's detailed tables of measurements
 
 
 def details(found: Found) -> Iterator[str]:
@@ -155,7 +157,10 @@ def details(found: Found) -> Iterator[str]:
 
 
 def _bulk_table(bulk: Bulk) -> str:
-    """Return the table with the times of work on all keys of a strict store on four servers."""
+    """Return a table of how long it took to import keys into holdfast's store, and to scan them all.
+
+    The store that was measured has four servers, and uses quorum reads and writes.
+    """
     rows = [
         ["import from one Redis server, with its check", duration(bulk.import_s), f"{bulk.keys / bulk.import_s:,.0f}"],
         ["scan", duration(bulk.scan_s), f"{bulk.keys / bulk.scan_s:,.0f}"],
@@ -165,7 +170,9 @@ def _bulk_table(bulk: Bulk) -> str:
 
 
 def _speed_table(speeds: Speeds) -> str:
-    """Return the table with the times of single calls. The keys of ``speeds.times`` have the form "call: library"."""
+    """Return a table of each library's median latency for get, set, incr and get_many, also
+    relative to plain redis-py.
+    """
     whats = (GET, SET, INCR, MANY)
     rows: list[list[object]] = []
     for who in dict.fromkeys(title.partition(": ")[2] for title in speeds.times):

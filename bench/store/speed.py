@@ -1,4 +1,7 @@
-"""Measure how long single calls take while all nodes are well. The libraries take turns in each round."""
+"""Measure the latency of key-value calls such as get and set, while all nodes are healthy.
+
+Every round of the benchmark measures each library in turn.
+"""
 
 from __future__ import annotations
 
@@ -22,20 +25,30 @@ COUNTER = "n"
 VALUE = b"v" * 100
 
 COUNTERS, COUNTS = 8, 200
-"""How many threads, each with a client of its own, add to one counter at the same time, and how often in all."""
+"""To test concurrent increments, `COUNTERS` threads increment one counter, `COUNTS` times in total.
+
+Each thread has its own client.
+"""
 
 Calls = Mapping[str, tuple[Callable[[], object], str]]
-"""For each title, the function to call and the title to compare it with."""
+"""Maps the label of each benchmarked call to a pair: the function to time, and the label of its baseline call."""
 
 
 class Speeds(NamedTuple):
-    """The times of all calls, and the call with which each is compared."""
+    """The measured latencies of get, set and other calls, for each key-value library.
+
+    A call has a label such as "get: <library>". ``bases`` maps each label to that of its baseline: the
+    same call in plain redis-py.
+    """
 
     times: Times
-    """In microseconds."""
+    """The mean latency of each benchmarked call in microseconds, with one number per round."""
     bases: Mapping[str, str]
     counted: Mapping[str, int]
-    """For our kinds of stores, the value of the counter after `COUNTS` additions."""
+    """The final value of a test counter after `COUNTS` concurrent increments, to show whether any were lost.
+
+    The keys are the two modes of holdfast's store, "cache" and "strict".
+    """
 
 
 GET, MANY, SET, INCR = "get", "get_many of 100", "set", "incr"
@@ -69,12 +82,16 @@ def measure(rounds: int = ROUNDS, round_s: float = ROUND_S) -> Speeds:
 
 
 def _count(connect: Callable[[], Client]) -> int:
-    """Let several clients add to one counter at the same time, and return its value."""
+    """Increment one counter from several threads at once, and return its final value, to detect lost increments.
+
+    Each thread calls ``connect`` to get its own client.
+    """
 
     def add(_: int) -> None:
         with contextlib.closing(connect()) as client:
             for _ in range(COUNTS // COUNTERS):
-                with contextlib.suppress(HoldfastError):  # the sum shows it
+                # A lost increment will show in the counter's final value, so errors can be ignored here.
+                with contextlib.suppress(HoldfastError):
                     client.incr("contended")
 
     with contextlib.closing(connect()) as client, ThreadPoolExecutor(COUNTERS) as threads:
@@ -94,11 +111,14 @@ def _calls(client: Client) -> dict[str, Callable[[], object]]:
 
 
 def _interleaved(calls: Mapping[str, Callable[[], object]], rounds: int, round_s: float) -> Times:
-    """Measure all calls in turns, so that other load on the machine affects all of them."""
+    """Time each function in ``calls`` for about ``round_s`` seconds per round. Return the mean microseconds per call.
+
+    Every round runs all the functions in turn, so other load on the machine affects them equally.
+    """
     counts = {title: max(1, int(round_s / _each_s(call, 5))) for title, call in calls.items()}
     times = Times({title: [] for title in calls})
     gc.collect()
-    gc.disable()  # a collection would count for the library that is called at that moment
+    gc.disable()  # A garbage collection pause would be charged to whichever library happened to be running.
     try:
         for _ in range(rounds):
             for title, call in calls.items():

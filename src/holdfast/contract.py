@@ -12,9 +12,9 @@ All engines keep these rules, and the tests in `testing.contract` check them:
 * Every operation can safely be sent twice. The engine recognises a repeated lock operation by the claim's id. It
 recognises a repeated write to a cell by its operation id, together with the `open` call that allowed the write. A
 repeated `leave` gets the same reply as the first.
-* A delayed `enter` must not take a lock for a client that has already left. So the engine remembers a `leave` for
-`TOMBSTONE_S` seconds, if the claim is unknown or ``tombstone`` is set. During that time, it refuses an `enter` for the
-same claim with the reply TOMBSTONED.
+* A delayed `enter` must not take a lock for a client that has already left. So when `leave` names a claim that the
+engine does not know, the engine remembers that claim for `TOMBSTONE_S` seconds. A client can also ask for this by
+passing ``tombstone=True`` to `leave`. An `enter` for a remembered claim is refused with the reply TOMBSTONED.
 * Every operation on a queue first removes expired claims. If that makes room, waiting claims are admitted and notified.
 * The fencing tokens of a queue always increase, in the order of admission. Tokens that come from a clock increase even
 after the engine has lost its data, provided that the clock is right.
@@ -24,7 +24,7 @@ starts to wait or is refused because of ``nowait``.
 * A claim may get the lock while others still wait. Its client is then sent WANTED just before ADMITTED, and so knows
 from the start that others wait. Replies about such a claim have ``wanted`` set.
 * Without server-side scripts, WANTED notifications cost extra requests. Engines that have no scripts may therefore
-leave them out until the holder's first renewal.
+delay them until the holder's first renewal.
 """
 
 from __future__ import annotations
@@ -80,12 +80,16 @@ class Capabilities:
     """The default lease length in seconds on a backend that ties leases to client sessions, such as
     ZooKeeper. None on other backends.
 
-    A session's lease lasts until it is released or the session ends. It cannot be handed to another process. The client
-    is notified at once when the session is in doubt (UNSURE) or has ended (GONE).
+    The length comes from the session's timeout: a lease lasts until it is released or the session ends. It cannot be
+    handed to another process.
+
+    The client gets the notification UNSURE as soon as its session may have ended, and GONE when it certainly has.
     """
     tied: bool = False
-    """Whether a client also loses its locks when its connection for notifications breaks. The client is then told at
-    once that its leases are in doubt, by the notification UNSURE.
+    """Whether the server also ends a client's leases when that client's connection for notifications breaks.
+
+    When the client notices a break, it at once gets the notification UNSURE. That means that its
+    leases may already have ended.
     """
     renewed_by_any: bool = True
     """Whether any client of the backend can renew a lease. If False, only the client that requested the lock can."""
@@ -249,10 +253,11 @@ class Engine(Protocol):
         ...
 
     def leave(self, turnstile: Turnstile, claim_id: str, tombstone: bool) -> Request[bool]:
-        """Build a request that removes the entry ``claim_id`` from a lock's queue, ``turnstile``.
+        """Build a request that releases a lock or stops waiting for it. ``turnstile`` is the lock's queue, and
+        ``claim_id`` identifies the entry to remove from it.
 
-        If the entry holds the lock, the lock passes to the next waiting clients. Otherwise the entry just stops
-        waiting. The request's result says whether the entry existed.
+        If that entry holds the lock, the lock passes to the next waiting clients. The request's result says
+        whether the entry existed.
 
         If ``tombstone`` is true, the server remembers the removal, so that a delayed `enter` request
         cannot add the entry again.
@@ -263,12 +268,14 @@ class Engine(Protocol):
         """Build the requests that reset the TTL of entries in lock queues. Both holders and waiters have such
         an entry, and must renew it.
 
-        ``items`` is a list of ``(queue, entry)`` pairs. It is split into batches of limited size, with one
-        request each. A request's result maps each entry's id to its status: ADMITTED (holds the lock), WAITING,
+        ``items`` is a list of ``(queue, entry)`` pairs. It is split into batches of limited
+        size, with one request each.
+
+        A request's result maps each entry's id to its status: ADMITTED (holds the lock), WAITING,
         or GONE (no longer exists).
 
-        Each entry also names the channel on which its client wants notifications, ``entry.inbox``. A renewal updates
-        that channel on the server.
+        A renewal has one side effect: from then on, the server sends the entry's notifications to
+        the channel ``entry.inbox``.
         """
         ...
 
@@ -311,9 +318,8 @@ class Engine(Protocol):
 
         ``value`` replaces the main value, unless it is None. ``changes`` set or delete entries.
 
-        ``fence`` holds the fencing token with which this client got write access by calling `open`. The
-        write is refused if another client has got write access since. ``version`` is the record's version
-        in the backend's last reply.
+        ``fence`` identifies the writer, and includes its fencing token. The write is refused unless the record was last
+        opened with this ``fence``; see `open`. It is also refused unless the record's current version is ``version``.
 
         If the reply is lost, the request can be sent again with the same ``op_id``: the backend executes it only once.
         """

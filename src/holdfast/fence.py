@@ -184,9 +184,9 @@ def _fence_keys(key: str) -> tuple[str, str]:
     The first is the usual name. The second is for a Redis cluster, where the name must be in the same hash slot as
     ``key``; it is empty if the first name already is.
     """
-    # The fencing token for the key "stock" is stored under "{stock}:fence". The braces are a Redis Cluster hash
-    # tag, which puts the token into the same hash slot as "stock". Do not change this format, because existing
-    # tokens are stored under it.
+    # The fencing token for the key "stock" is stored under "{stock}:fence". The braces are a Redis Cluster hash tag,
+    # and put both keys into the same hash slot. A key that already has a hash tag just gets the suffix. Do not change
+    # these names, because existing tokens are stored under them.
     name = f"{key}:fence" if re.search(r"\{[^}]", key) else f"{{{key}}}:fence"
     slot = _slot(key)
     if _slot(name) == slot:

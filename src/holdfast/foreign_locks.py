@@ -65,8 +65,8 @@ class PlainLock:
     def raise_lost(self, cause: BaseException | None = None) -> NoReturn:
         """Raise `LeaseLost` to report that the wrapped third-party lock was lost before it was released."""
         raise LeaseLost(
-            f"the old lock (from {type(self.lock).__module__}) was lost before its release; it is the lock "
-            "that was passed as the first argument of holdfast's Both()"
+            f"the lock from {type(self.lock).__module__} was lost before its release; it is the old lock that "
+            "holdfast's Both(old, new) holds together with a holdfast lock"
         ) from cause
 
 
@@ -202,8 +202,8 @@ class KazooLock(PlainLock):
     def __init__(self, lock: Any) -> None:
         if not hasattr(lock, "_exclude_names"):
             raise Misuse(
-                "kazoo's Semaphore and leases are not supported by holdfast's Both(): pass a kazoo Lock, "
-                "ReadLock or WriteLock as the first argument"
+                "holdfast's Both() cannot combine this kind of kazoo object with a holdfast lock: pass a "
+                "kazoo Lock, ReadLock or WriteLock as the first argument, not a Semaphore or a lease"
             )
         super().__init__(lock)
         self.errors: Any = import_module("kazoo.exceptions")

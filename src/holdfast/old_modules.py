@@ -1,7 +1,8 @@
-"""Makes the modules that re-export moved names available as attributes of their packages.
+"""Keeps old module paths working, by importing such a module when it is first accessed.
 
-Earlier releases imported these modules themselves. So a program could use ``holdfast.store.map.StoreMap`` without
-importing ``holdfast.store.map``.
+For example, `StoreMap` has moved, and ``holdfast.store.map`` now only re-exports it. In earlier releases,
+``import holdfast.store`` also imported that module. So existing programs may use ``holdfast.store.map.StoreMap``
+without importing ``holdfast.store.map``.
 """
 
 from __future__ import annotations
@@ -12,7 +13,11 @@ from types import ModuleType
 
 
 def imported_on_use(package: str, *modules: str) -> Callable[[str], ModuleType]:
-    """Return a ``__getattr__`` for ``package`` that imports each of ``modules`` when it is first used."""
+    """Return a module-level ``__getattr__`` function that imports submodules of ``package``
+    when they are first accessed.
+
+    The remaining arguments are the names of those submodules.
+    """
 
     def get_module(name: str) -> ModuleType:
         if name not in modules:

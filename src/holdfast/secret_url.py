@@ -59,10 +59,10 @@ class SecretUrl(str):
 
 
 class _UrlPart(str):
-    """A slice of a URL that contains a password. Its ``repr()`` shows only ``***``.
+    """A substring of a secret URL, that is, of a URL with a password in it. Its ``repr()`` shows only ``***``.
 
     Some debugging tools shorten a long string by slicing it. If the slice were a plain `str`, they
-    would display the password.
+    could display the password.
     """
 
     __slots__ = ()

@@ -41,11 +41,11 @@ def input_lines(stream: BufferedIOBase) -> Iterator[bytes]:
 
 
 def input_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
-    """Read ``stream``, and yield lists of its lines, without their line endings. Each list has the complete lines that
-    have just arrived, so no line is held back.
+    """Read ``stream``, and yield its lines in lists, without their line endings. A list is yielded as soon as at least
+    one complete line has arrived.
 
-    The input may be UTF-8 or UTF-16, and the lines are yielded in UTF-8. Other bytes are passed on unchanged, because a
-    line may be a file name in any encoding. Raise `Misuse` if a line has a NUL byte.
+    UTF-16 input is converted to UTF-8. Input in any other encoding is passed on unchanged, because a line may be a file
+    name with arbitrary bytes. Raise `Misuse` if a line has a NUL byte.
     """
     number = 0
     parts: list[bytes] = []
@@ -93,9 +93,12 @@ def _doubts(lines: list[bytes], any_bytes: bool) -> Iterator[tuple[bytes, str]]:
     text = b"\n".join(lines) + b"\n"
     for blank, name in ((b" ", "a space"), (b"\t", "a tab")):
         if blank + b"\n" in text:
-            yield next(one for one in lines if one.endswith(blank)), f"ends with {name}, which is kept and not trimmed"
+            yield (
+                next(one for one in lines if one.endswith(blank)),
+                f"ends with {name}; trailing whitespace is not removed",
+            )
     if len(lines[0]) > 1 and lines[0][:1] == lines[0][-1:] == b'"':
-        yield lines[0], "is in quotes, which are kept and not removed; if it comes from jq, use jq -r"
+        yield lines[0], "is in quotes, and the quotes are used as part of it; if it comes from jq, use jq -r"
     if not any_bytes:
         try:
             text.decode()
@@ -159,9 +162,11 @@ def _has_appended_utf8(text: str, *, is_end: bool) -> bool:
     """Return whether ``text`` seems to come from a UTF-16 file with UTF-8 lines appended. ``>>`` creates such
     files in some Windows shells.
 
-    ``text`` was decoded as UTF-16, which turns a UTF-8 line ending into a character from U+0A00 to U+0A7F. The
-    character for CRLF counts anywhere. The others count only at the very end of the file, and ``is_end`` says whether
-    ``text`` reaches that far.
+    ``text`` was decoded as UTF-16, which garbles UTF-8 line endings. Look for two signs of that:
+
+    - The character U+0A0D anywhere. It is a garbled CRLF.
+    - A character from U+0A00 to U+0A7F at the very end of the file. It is a garbled final newline. The keyword argument
+      ``is_end`` says whether ``text`` reaches the end of the file.
     """
     return "\u0a0d" in text or (is_end and "\u0a00" <= text[-1:] <= "\u0a7f")
 

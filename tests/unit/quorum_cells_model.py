@@ -116,7 +116,7 @@ class Model:
     def _holder(self, token: int) -> Client:
         """It writes under its openings, also of before, as long as it hears how that went."""
         for opening in range(1, self.random.choice((1, 2)) + 1):
-            fence, choice = Fence("lock:x", token, f"claim {token}", opening), cells.OpeningChoice()
+            fence, choice = Fence("lock:x", token, f"claim {token}", opening), cells.ChosenCopy()
             id = self._note("call", op="open", token=token, claim=fence.claim, opening=opening)
             reply = yield from self._insist(lambda: cells.open_cell(self.size, KEYS, fence, choice))  # noqa: B023
             if reply is None or not reply.accepted:

@@ -74,7 +74,7 @@ def test_a_put_that_some_node_has_and_that_others_cannot_be_given_is_not_said_to
 def test_an_opening_that_some_node_has_is_never_said_to_have_done_nothing(
     replies: Sequence[Any], expected: type[HoldfastError]
 ) -> None:
-    assert outcome(cells.open_cell(3, KEYS, FENCE, cells.OpeningChoice()), [RAISED, RAISED, AWAY], replies) is expected
+    assert outcome(cells.open_cell(3, KEYS, FENCE, cells.ChosenCopy()), [RAISED, RAISED, AWAY], replies) is expected
 
 
 # -- what a read takes

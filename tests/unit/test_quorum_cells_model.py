@@ -61,8 +61,8 @@ def written_back_against_a_later_fence(patch: pytest.MonkeyPatch) -> None:
 
 
 def begins_with_something_else(patch: pytest.MonkeyPatch) -> None:
-    def forgetful(size: int, keys: bytes, fence: Fence, choice: cells.OpeningChoice) -> Operation[CellReply]:
-        return open_cell(size, keys, fence, cells.OpeningChoice())
+    def forgetful(size: int, keys: bytes, fence: Fence, choice: cells.ChosenCopy) -> Operation[CellReply]:
+        return open_cell(size, keys, fence, cells.ChosenCopy())
 
     open_cell = cells.open_cell
     patch.setattr(cells, "open_cell", forgetful)

@@ -11,7 +11,7 @@ from store_access import MemoryAccess, MemoryMapCell, Nodes, drive, place, put, 
 from holdfast.errors import Misuse, Unavailable
 from holdfast.store.data.map import Server, Servers, StoreMap
 from holdfast.store.data.record import GRACE_MS, Record, WriteStamp
-from holdfast.store.data.requests import LATER, NodeRefusal, NodeRequest, ProbeNode, ScanRecords, WriteRecords
+from holdfast.store.data.requests import CLIENT_OUTDATED, NodeRefusal, NodeRequest, ProbeNode, ScanRecords, WriteRecords
 from holdfast.store.maintenance import changes
 from holdfast.store.maintenance.mover import DataMover
 
@@ -184,7 +184,7 @@ def test_once_it_began_no_client_of_the_old_epoch_finds_a_quorum(nodes: Nodes) -
                     name
                     for name in before.sets(partition)[0]
                     if isinstance(answer := nodes.node_at(name).do(WriteRecords(before.origin, [])), NodeRefusal)
-                    and answer.why == LATER
+                    and answer.why == CLIENT_OUTDATED
                 ]
                 assert len(refused) >= 2
             raise Crash

@@ -1,4 +1,7 @@
-"""Write the pages of the reference. With ``--check``, only list those that are out of date, and exit with 1."""
+"""Generate holdfast's reference documentation in docs/reference.
+
+With ``--check``, write nothing. List the pages that are out of date, and exit with 1 if there are any.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,10 @@ FOLDER = Path(__file__).resolve().parents[2] / "docs" / "reference"
 
 
 def main(folder: Path, *, check: bool) -> int:
-    """Write or check the pages in ``folder``, and return the exit code."""
+    """Write the pages of the reference documentation to ``folder``, and return the exit code.
+
+    If the keyword argument ``check`` is true, only print which pages are out of date. Return 1 if there are any.
+    """
     stale = False
     for name, text in written().items():
         page = folder / name

@@ -22,7 +22,10 @@ def markdown(doc: str) -> str:
 
 
 def value(module: Module, node: ast.expr) -> str:
-    """Return the source of a default value. The name of a constant is replaced by its number or text."""
+    """Return the Python code to show for ``node``, the default value of a function parameter in ``module``.
+
+    A named constant is replaced by its literal value. For example, ``TIMEOUT_S`` might be shown as ``2.0``.
+    """
     named = module.find(node.id) if isinstance(node, ast.Name) else None
     if named and isinstance(named.node, ast.Assign | ast.AnnAssign) and isinstance(named.node.value, ast.Constant):
         return named.module.text(named.node.value)
@@ -51,7 +54,10 @@ def parameters(function: Definition) -> str:
 
 
 def signature(one: Definition) -> str:
-    """Return how a function is called, or the name and type of a variable or property."""
+    """Return the signature to show in the documentation for ``one``, which is a function, property or variable.
+
+    A function gives ``name(parameters) -> result``. A property or annotated variable gives ``name: type``.
+    """
     text, node = one.module.text, one.node
     if isinstance(node, ast.AnnAssign):
         default = f" = {text(node.value)}" if isinstance(node.value, ast.Constant) else ""
@@ -80,7 +86,9 @@ def public_members(kind: Definition, without: Collection[Definition] = ()) -> di
 
 
 def entry(member: Definition) -> str:
-    """Return a member of a class as an item of a list."""
+    """Return a Markdown bullet point that documents a method or attribute of a class, with
+    its signature and docstring.
+    """
     doc = textwrap.indent(markdown(member.doc), "  ")
     return f"- `{signature(member)}`" + (f"\n\n{doc}" if doc else "")
 
@@ -88,9 +96,14 @@ def entry(member: Definition) -> str:
 def describe(
     title: str, one: Definition, listed: Collection[Definition], *, constructor: bool, only: Collection[str] | None
 ) -> str:
-    """Return the section about a definition.
+    """Return the Markdown documentation of ``one``, which is a class, function or variable. ``title`` is the heading.
 
-    Of a class, it has ``only`` these members, or else all that it does not inherit from a class that is ``listed``.
+    The other arguments matter only for a class:
+
+    - ``listed`` has everything that gets its own section in the documentation. Members inherited from those
+      classes are not repeated.
+    - The keyword argument ``constructor`` says whether to document the constructor.
+    - The keyword argument ``only`` names the members to document. None means all public members.
     """
     parts = [f"### `{title}`"]
     if not isinstance(one.node, ast.ClassDef):
@@ -112,7 +125,12 @@ def describe(
 
 
 def differences(title: str, awaited: Definition, blocking: Definition) -> str:
-    """Return the section about a class of the asyncio API: which methods are awaited, and which are its own."""
+    """Return Markdown that documents the asyncio class ``awaited`` by comparing it with ``blocking``, its non-async
+    counterpart. ``title`` is the heading.
+
+    The text lists which of the shared methods must be awaited. Members that only the asyncio class
+    has are documented in full.
+    """
     members, shared = public_members(awaited), public_members(blocking)
     both = {name: one for name, one in members.items() if name in shared}
     coroutines = ", ".join(f"`{name}`" for name, one in both.items() if isinstance(one.node, ast.AsyncFunctionDef))

@@ -13,13 +13,15 @@ from holdfast.cli.main import holdfast
 
 
 def escaped(text: str) -> str:
-    """Return a help text in one line, with the characters escaped that would be markup outside of backticks."""
+    """Join a help text into one line, and escape Markdown's special characters. Text in backticks is not escaped."""
     parts = re.split(r"(`[^`]*`)", " ".join(text.split()))
     return "".join(part if part.startswith("`") else re.sub(r"([*<|\\])", r"\\\1", part) for part in parts)
 
 
 def paragraphs(text: str) -> Iterator[str]:
-    """Yield the paragraphs of a help text. Those that click does not wrap become fenced blocks."""
+    """Yield the paragraphs of a command's help text as Markdown. A paragraph that is marked as preformatted
+    becomes a fenced code block.
+    """
     for paragraph in re.split(r"\n\n+", inspect.cleandoc(text)):
         if paragraph.startswith("\b\n"):
             yield f"```text\n{textwrap.dedent(paragraph[2:])}\n```"
@@ -28,7 +30,7 @@ def paragraphs(text: str) -> Iterator[str]:
 
 
 def value_of(parameter: click.Parameter) -> str:
-    """Return the placeholder for the value of an option or argument, such as ``TIME`` or ``one|many``."""
+    """Return what a command's ``--help`` shows in place of a parameter's value, such as ``TIME`` or ``one|many``."""
     if parameter.metavar:
         return parameter.metavar
     if isinstance(parameter.type, click.Choice):
@@ -37,21 +39,24 @@ def value_of(parameter: click.Parameter) -> str:
 
 
 def argument(one: click.Argument) -> str:
-    """Return an argument as it is written in a line of usage."""
+    """Format the command-line argument ``one`` for a usage line, such as ``NAME`` or ``[FILE]...``."""
     if one.metavar:
         return one.metavar
     return (value_of(one) if one.required else f"[{value_of(one)}]") + ("..." if one.nargs < 0 else "")
 
 
 def option(one: click.Option) -> str:
-    """Return an option as an item of a list."""
+    """Return a Markdown bullet point that documents the command-line option ``one``, with its names and help text."""
     names = ", ".join([*one.opts, *one.secondary_opts]) + ("" if one.is_flag or one.count else f" {value_of(one)}")
     default = f" [default: {one.default}]" if one.show_default and isinstance(one.default, str | int | float) else ""
     return f"- `{names}`: {escaped((one.help or '') + default)}" + (" [required]" if one.required else "")
 
 
 def sections(command: click.Command = holdfast, path: str = "holdfast") -> Iterator[str]:
-    """Yield the paragraphs about ``command`` and all its subcommands."""
+    """Yield the Markdown documentation of ``command`` and all its subcommands, one paragraph at a time.
+
+    ``path`` is what a user types to run the command, such as "holdfast store".
+    """
     arguments = [argument(one) for one in command.params if isinstance(one, click.Argument)]
     is_group = isinstance(command, click.Group)
     yield f"## `{path}`"

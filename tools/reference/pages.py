@@ -1,7 +1,9 @@
-"""Which names are on which page of the reference.
+"""Lists which classes and functions go on each page of the reference documentation, and assembles the pages.
 
-Names are given from ``holdfast`` on, as ``module: name name``. A ``*`` marks a class that users get from a call and do
-not create, so that its constructor is left out.
+Each entry has a module, a colon, and names in that module. For example, ``"sync: Lock* Lease*"`` stands for
+``holdfast.sync.Lock`` and ``holdfast.sync.Lease``. With nothing before the colon, the module is ``holdfast`` itself.
+
+A ``*`` marks a class that users get from a call and never construct themselves. Its constructor is not documented.
 """
 
 from __future__ import annotations
@@ -108,7 +110,9 @@ ONLY = {
     "StoreMap": ["name", "nodes", "replicas", "write", "read", "partitions", "epoch", "strict", "moving", "partition"],
     **{name: [] for name in ("LeaderScheduler", "Postgres", "MongoStore", "DynamoStore", "S3Store", "KubernetesStore")},
 }
-"""The members to list, for classes whose other members only holdfast or a framework calls."""
+"""For some classes, the only members to show in the reference documentation. Their other members are called only by
+holdfast or by a framework, not by users.
+"""
 
 INTRODUCTIONS = {
     "asyncio and trio": "`holdfast.aio` has the same names as the blocking API. Write `async with` for `with`, and "
@@ -125,14 +129,21 @@ def definition(path: str) -> Definition:
 
 
 def paths(lines: list[str]) -> Iterator[str]:
-    """Yield the full names in the lines of a section."""
+    """Expand each ``"module: name name"`` entry in ``lines`` into dotted import paths.
+
+    For example, ``"fence: row sql"`` yields "holdfast.fence.row" and "holdfast.fence.sql".
+    """
     for line in lines:
         module, _, names = line.partition(": ")
         yield from (".".join(filter(None, ["holdfast", module, name])) for name in names.split())
 
 
 def describe(path: str, listed: list[Definition]) -> str:
-    """Return the section about one name. A class of the asyncio API is compared with its blocking twin."""
+    """Return the Markdown documentation of the class, function or variable at the dotted import ``path``.
+
+    ``listed`` has everything that gets its own section in the documentation. Members inherited from those classes are
+    not repeated. An asyncio class is described only by how it differs from its blocking counterpart.
+    """
     one, title = definition(path), path.rstrip("*")
     if path.startswith("holdfast.aio.") and one.name[0].isupper():
         twin = find(path.replace(".aio.", ".sync.")) or definition(path.replace(".aio.", "."))
@@ -141,7 +152,9 @@ def describe(path: str, listed: list[Definition]) -> str:
 
 
 def written() -> dict[str, str]:
-    """Return the text of each page by its file name."""
+    """Generate all pages of the reference documentation. Return a dict that maps each file
+    name to its Markdown text.
+    """
     listed = [definition(path) for page in SECTIONS.values() for lines in page.values() for path in paths(lines)]
     bodies = {"command.md": list(command.sections())}
     for name, sections in SECTIONS.items():

@@ -18,7 +18,9 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 @dataclass(frozen=True)
 class Definition:
-    """A class, function or variable in a module or in a class."""
+    """A class, function or variable that was found by parsing holdfast's source. It holds the name, syntax tree and
+    docstring from which the reference documentation is written.
+    """
 
     module: Module
     name: str
@@ -32,12 +34,17 @@ class Definition:
         return [base for base in map(self.module.find, names) if base and isinstance(base.node, ast.ClassDef)]
 
     def lineage(self) -> list[Definition]:
-        """Return this class and its ancestors in holdfast, each one before its own bases."""
+        """Return the class that this object describes, followed by its ancestors. A subclass always comes before its
+        base classes. Ancestors outside holdfast are left out.
+        """
         found = [self, *(one for base in self.bases() for one in base.lineage())]
         return [one for index, one in enumerate(found) if one not in found[index + 1 :]]
 
     def members(self) -> dict[str, Definition]:
-        """Return what this class itself defines, including documented attributes that ``__init__`` sets."""
+        """Return the methods and attributes of the class that this object describes, by name.
+
+        Inherited members are left out. An attribute that ``__init__`` sets is included if it has a docstring.
+        """
         assert isinstance(self.node, ast.ClassDef)
         found = self.module.definitions(self.node.body)
         if (init := found.get("__init__")) and isinstance(init.node, Function):
@@ -63,7 +70,10 @@ class Module:
         return re.sub(r"(?<=[(\[]) |,? (?=[)\]])", "", " ".join(line.decode().strip() for line in lines))
 
     def definitions(self, body: list[ast.stmt]) -> dict[str, Definition]:
-        """Return the definitions in ``body`` by their names. Of a function with overloads, the last one counts."""
+        """Return the classes, functions and variables that the statements in ``body`` define, by name.
+
+        If a name is defined several times, as with ``@overload``, the last definition wins.
+        """
         found: dict[str, Definition] = {}
         for node, after in itertools.pairwise([*statements(body), None]):
             match node:
@@ -78,7 +88,9 @@ class Module:
         return found
 
     def find(self, name: str) -> Definition | None:
-        """Return what the dotted ``name`` means in this module, or None if that is not defined in holdfast."""
+        """Return the definition that the dotted ``name`` refers to in this module, following imports. Return None if it
+        is not defined in holdfast.
+        """
         if name in self.defined:
             return self.defined[name]
         first, dot, rest = name.partition(".")
@@ -92,13 +104,19 @@ class Module:
 
 
 def statements(body: list[ast.stmt]) -> Iterator[ast.stmt]:
-    """Yield the statements of ``body``, and those of the first branch of each ``if``, as for ``TYPE_CHECKING``."""
+    """Yield the statements in ``body``, but replace each ``if`` statement with the statements inside it.
+    ``else`` branches are ignored.
+
+    This uncovers the imports and definitions under ``if TYPE_CHECKING:``.
+    """
     for node in body:
         yield from statements(node.body) if isinstance(node, ast.If) else [node]
 
 
 def docstring_in(node: ast.stmt | None) -> str:
-    """Return the text of ``node`` if it is only a string, as the docstring below a variable is."""
+    """Return the text of the statement ``node`` if it is a bare string literal, and "" otherwise. Such a string below a
+    variable is that variable's docstring.
+    """
     match node:
         case ast.Expr(value=ast.Constant(value=str(text))):
             return inspect.cleandoc(text)

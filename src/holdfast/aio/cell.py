@@ -84,8 +84,9 @@ class OpenCell(StaysInProcess):
 
     @property
     def version(self) -> int:
-        """The version number of this lock-protected value. It increases with every write, and each time a holder of the
-        lock calls `Cell.open` to get write access.
+        """The version number of this lock-protected value.
+
+        Every write increases it. So does every call of `Cell.open` that gives a lock holder write access.
         """
         return self._opening.version
 
@@ -100,10 +101,11 @@ class OpenCell(StaysInProcess):
         """Write to this cell in one atomic step. A cell is a lock-protected record with one main
         value and a dict of entries.
 
-        ``value``, if given, replaces the main value. Each item of ``changes`` sets or deletes one entry.
+        ``value``, if given, replaces the main value. Each `Change` in ``changes`` names one
+        entry, and sets or deletes it.
 
-        Returns one bool per change, which says whether the change was made. Deleting a missing entry gives False. So
-        does a change with ``create=True`` whose entry already exists.
+        Returns one bool per change, which says whether the change was made. Deleting a missing entry gives False. A
+        `Change` with ``create=True`` means "set only if absent", and gives False if the entry exists.
 
         Raises `StaleToken` if a later holder of the lock has taken over write access with `Cell.open`. Raises
         `Unavailable` if nothing was written.
@@ -132,7 +134,7 @@ class OpenCell(StaysInProcess):
     async def __getitem__(self, key: str) -> bytes:
         """Fetch the bytes stored under ``key`` from the server. Raises KeyError if there are none.
 
-        This is a network request, so the lookup must be awaited: ``data = await cell[key]``.
+        Each lookup, such as ``data = await cell[key]``, is a network request.
         """
         return (await self.entries([key]))[key]
 

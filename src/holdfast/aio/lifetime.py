@@ -137,7 +137,7 @@ _inherited: list[Session] = []
 
 def _after_fork() -> None:
     for session in list(_sessions):
-        session.abandon("this process is a fork of the one that held the lease")
+        session.abandon("this process is a forked child, and cannot use its parent's lease")
         session.runtime.link.abandon()
         _inherited.append(session)
     _sessions.clear()

@@ -60,8 +60,9 @@ class Partitions:
         The next owner gets a partition when ``on_revoked`` returns, or at the latest after ``revoke_timeout_s`` seconds
         (30 by default). From then on, this member's calls of `PartitionLease.save` for that partition are refused.
 
-        A member with ``weight=2`` gets twice as many partitions as one with ``weight=1``. Partitions that a member
-        gives up go to members of its ``zone`` first.
+        A member with ``weight=2`` gets twice as many partitions as one with ``weight=1``. ``zone`` is a
+        label for where the member runs, such as a rack or a region. Partitions that a member gives up go to
+        members in the same zone first.
 
         A ``name`` lets a member keep its partitions across a restart. If it leaves or dies, they stay without an owner
         for ``grace_s`` seconds. It gets them back if it rejoins under the same name within that time.
@@ -164,8 +165,9 @@ class PartitionLease(Lease):
     async def decline(self, for_s: float | None = None, why: str = "") -> None:
         """Give up this partition of the work because this process cannot handle it, so that another process can try.
 
-        This process gets another partition in exchange, and its ``on_revoked`` callback is called as usual. It does not
-        get the declined partition again for ``for_s`` seconds. By default, it never does until it leaves and rejoins.
+        This process gets another partition in exchange, and its ``on_revoked`` callback is called as usual. It does
+        not get the declined partition again for ``for_s`` seconds. If ``for_s`` is None, that exclusion lasts until
+        this process leaves the group.
 
         If all processes decline a partition, it has no owner, and a warning is logged. It is offered again when
         ``for_s`` has passed, when a new process joins, or when you call `Partitions.rebalance`.

@@ -76,7 +76,9 @@ def check_function(function: F) -> F:
 
 
 class AsyncLeaseBase(LeaseBase):
-    """The base class of async leases. If a lease is lost during an ``async with`` block, it can cancel
+    """The base class of async leases.
+
+    It implements the option ``cancel_on_lost``: losing the lease inside an ``async with`` block cancels
     the task that runs the block.
     """
 

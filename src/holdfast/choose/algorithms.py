@@ -83,7 +83,7 @@ CANDIDATES = (
         "HashRing",
         "ring",
         "HashRing(nodes)",
-        "most purposes; can list the ranges of hashes that move when nodes change",
+        "general use; it can list the ranges of hashes that move when nodes change",
         ranges=True,
     ),
     Algorithm(
@@ -99,8 +99,11 @@ CANDIDATES = (
         "MultiProbe",
         "multiprobe",
         "MultiProbe(nodes)",
-        "very many nodes, when clients share nothing but the nodes' names",
-        note="MultiProbe only limits the load of the busiest node: with two or three nodes, loads may differ a lot",
+        "very many nodes, when each client knows only the nodes' names",
+        note=(
+            "MultiProbe keeps any node from being overloaded, but some may get too few keys: with two or three "
+            "nodes, loads may differ a lot"
+        ),
     ),
     Algorithm(
         "maglev",
@@ -117,7 +120,10 @@ CANDIDATES = (
         "choose",
         "Choose(nodes)",
         "unweighted nodes that are often added and removed",
-        note="lookups become much slower once most nodes have been removed; then create a new Choose object",
+        note=(
+            "lookups become much slower once most nodes have been removed; if that happens, start afresh with "
+            "Choose(nodes)"
+        ),
     ),
     Algorithm(
         "anchor",

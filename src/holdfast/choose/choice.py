@@ -64,10 +64,11 @@ class Criterion(Generic[C]):
         return -figure if self.more else figure
 
     def keeps(self, candidate: C, best: C) -> bool:
-        """Return whether ``candidate`` is about as good as ``best``, or better, on this one ranking criterion.
+        """Return whether ``candidate`` stays in the running when it is compared with ``best``
+        on this ranking criterion.
 
-        For example, if the criterion is latency, a lock backend passes if it is nearly as fast as the fastest one. Its
-        value may be worse by at most the factor ``self.tolerance``.
+        It stays if it is better than ``best``, or worse by at most the factor ``self.tolerance``. For example, on
+        latency, a lock backend stays if it is nearly as fast as the fastest one.
         """
         figure, best_figure = self.figure(candidate), self.figure(best)
         if figure is None or best_figure is None:
@@ -161,7 +162,7 @@ def _ranked(
         return []
     if not rest:
         first = RankedCandidate(pool[0], behind)
-        why = behind or "equal in all criteria to the winner, which is listed first"
+        why = behind or "equal in all criteria to the winner, which won only by being listed first"
         return [first, *(RankedCandidate(one, why) for one in pool[1:])]
     criterion, *others = rest
     best = min(pool, key=criterion.sort_key)

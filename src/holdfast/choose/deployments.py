@@ -69,8 +69,9 @@ class Deployment:
     report `docs/measured/locks.md`.
     """
     setting_of: str = ""
-    """The ID of another server setup that users can turn into this one just by reconfiguring it, or "" if there is
-    none. For example, it is "redis" for the setup "Redis, syncing every write".
+    """The ID of the basic server setup of which this setup is a variant, or "" if it is not a variant.
+
+    The two differ only in configuration. For example, "Redis, syncing every write" is a variant of "redis".
     """
     claim_lasts_s: Callable[[float], float] = lambda ttl_s: ttl_s
     shortest_ttl_s: float = SHORTEST_TTL_S
@@ -99,11 +100,10 @@ class Deployment:
         return max(next(fits, self.shortest_ttl_s), self.shortest_ttl_s)
 
     def needs_death_detection(self, takeover_s: float) -> bool:
-        """Return whether to use this lock service's detection of dead lock holders, instead of waiting
-        for their leases to expire.
+        """Return whether to turn on this lock service's detection of dead lock holders.
 
-        The result is True if the service has this feature, and even its shortest lease takes more than
-        ``takeover_s`` seconds to expire.
+        ``takeover_s`` is the user's limit on how many seconds a dead holder may block a lock. The result is True if the
+        service offers detection, and even its shortest lease would expire too late.
         """
         return self.death_noticed_s is not None and takeover_s < self.claim_lasts_s(self.shortest_ttl_s)
 
@@ -162,8 +162,8 @@ DEPLOYMENTS = (
             "power": FaultOutcome(
                 FORGETS,
                 (
-                    "all locks are free, since their holders died with the machine; stored values may have lost "
-                    "their last writes"
+                    "a power failure also kills every holder, so all locks are free afterwards; stored "
+                    "values may have lost their last writes"
                 ),
                 "test_after_a_reboot_nobody_of_before_holds_anything_and_tokens_go_on",
             ),
@@ -228,8 +228,9 @@ DEPLOYMENTS = (
         engine="PostgreSQL",
         death_noticed_s=0.5,
         note=(
-            "keep fsync on. Also, to free a dead holder's lock at once, put ends_with_connection=true in the "
-            "URL; a client then also loses its locks when its connection breaks"
+            "keep fsync on in PostgreSQL. To free a dead holder's lock at once, put "
+            "ends_with_connection=true in the URL. The drawback is that a live client loses its locks when "
+            "its connection breaks"
         ),
     ),
     Deployment(

@@ -23,7 +23,7 @@ QUESTIONS = (
             "waste": "some work is done twice, which does no harm",
             "cell": "it corrupts data that is small enough to keep in holdfast's own lock-protected storage (a cell)",
             "token": "it corrupts data, but my storage can check fencing tokens to refuse a former holder's writes",
-            "unguarded": "it corrupts data, and my storage cannot check fencing tokens",
+            "unguarded": "two holders at once would corrupt data, and my storage cannot check fencing tokens",
         },
     ),
     Question(
@@ -36,7 +36,11 @@ QUESTIONS = (
     Question(
         "sites",
         "In how many data centres can the servers of the lock service run?",
-        {"1": "in one", "2": "in two", "3": "in three or more data centres; one small server is enough for the third"},
+        {
+            "1": "in one",
+            "2": "in two",
+            "3": "the servers can run in three or more data centres; one of those needs only a small server",
+        },
         "1",
     ),
     Question(
@@ -109,7 +113,9 @@ QUESTIONS = (
         "If several lock services are suitable, which do you prefer?",
         {
             "simple": "the one that needs the least additional setup",
-            "fast": "the service with the highest throughput for a busy lock, or the lowest latency for a free lock",
+            "fast": (
+                "the fastest service, judged by throughput if programs compete for the lock, and otherwise by latency"
+            ),
             "available": "the service that survives the most faults, and is least likely to lose locks or data",
         },
         "simple",

@@ -39,10 +39,11 @@ class LockingMode(Enum):
 
 
 class ModeOnDeployment(NamedTuple):
-    """The benchmark results for a process that acquires the same lock many times, on one lock service.
+    """The benchmark results for one process that acquires the same lock many times, on one server setup (deployment)
+    such as a single Redis server.
 
-    ``mode`` says whether the process queues for the lock each time, or keeps it between uses. Values that
-    were not measured are None.
+    ``mode`` says whether the process releases the lock after each critical section, or keeps it for the next one.
+    Values that were not measured are None.
     """
 
     mode: LockingMode
@@ -91,11 +92,12 @@ def choose_mode(
 
 
 def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
-    """Return the rules that decide whether `holdfast choose lock` may advise a user to keep a lock between uses, or
-    to queue for it each time.
+    """Return the rules by which `holdfast choose lock` excludes locking modes that do not suit the user's ``answers``.
 
-    Each rule returns the reason why one such mode conflicts with the user's ``answers``, or None. For example, if the
-    user wants fairness, one rule rejects the mode in which a process reuses the lock while others wait.
+    A locking mode says whether a process releases a lock after each use, or keeps it for reuse. Each rule takes a mode,
+    and returns a reason to reject it, or None.
+
+    For example, if the user wants fairness, one rule rejects the mode that reuses a lock while others wait.
     """
 
     def recipe(one: ModeOnDeployment) -> str | None:
@@ -120,11 +122,11 @@ def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
         if one.mode is LockingMode.STICKY and answers.again == "any" and answers.contended:
             return "another process usually takes the lock next, so keeping it between uses gains nothing"
         if one.mode is LockingMode.BATCH and not answers.contended:
-            return "nobody else wants the lock, so reusing it in batches before passing it on gains nothing"
+            return "nobody else wants the lock, so keeping it while others wait (batch_s=) gains nothing"
         if one.mode is LockingMode.BATCH and answers.hold_ms >= BATCH_MS:
             return (
-                f"you hold the lock for {answers.hold_ms:g} ms at a time, too long to acquire it twice within one "
-                f"turn (batch) of {BATCH_MS:g} ms"
+                f"you hold the lock for {answers.hold_ms:g} ms at a time, so keeping it for up to "
+                f"{BATCH_MS:g} ms (batch_s=) leaves no time to reuse it"
             )
         return None
 

@@ -22,9 +22,10 @@ class LockCandidate(NamedTuple):
     """A server setup for locks that `holdfast choose lock` may recommend, with the speed that
     the user can expect from it.
 
-    ``pair_s`` is the time to acquire and release a free lock, including the user's network latency. ``quickest_s`` is
-    the same time if the process may cache the lock between uses. ``turns_per_s`` is how often per second a busy lock
-    can change hands. All three are None if the setup was not measured.
+    ``pair_s`` is the time to acquire and release a free lock, including the user's network latency.
+    ``quickest_s`` is the best case for that, where the client may keep the lock for reuse instead of asking the
+    server again. ``turns_per_s`` is how often per second a busy lock can change hands. All three are None if
+    the setup was not measured.
     """
 
     deployment: Deployment
@@ -48,8 +49,9 @@ class LockAdvice:
     measured: MeasuredLocks
     choice: RankedChoice[LockCandidate]
     mode: RankedChoice[ModeOnDeployment] | None
-    """The advice on whether to queue for the lock each time, or to keep it between uses. It applies to the recommended
-    lock service, and is None if no service is suitable.
+    """The advice on how to use the recommended lock service: release the lock after each use, or keep it for reuse.
+
+    It is None if no service could be recommended.
     """
     ttl_s: float | None
     warnings: tuple[str, ...] = field(default=())
@@ -185,8 +187,8 @@ def criteria(answers: LockAnswers) -> list[Criterion[LockCandidate]]:
 def describe_setup(setup_steps: float) -> str:
     """Turn the effort score ``setup_steps`` into words that tell a user what to set up for a lock service.
 
-    A score of 0 gives "nothing". 1 gives "a setting": the user must reconfigure an existing server. Higher scores stand
-    for new servers; for example, 4 gives "3 servers".
+    A score of 0 gives "nothing". 1 gives "a setting": the user must reconfigure an existing server. A higher score is
+    the number of new servers plus 1, so 4 gives "3 servers".
     """
     servers = int(setup_steps) - 1
     return ("nothing", "a setting")[int(setup_steps)] if servers < 1 else f"{servers} server{'s' * (servers > 1)}"
@@ -220,9 +222,9 @@ def _site_warnings(answers: LockAnswers, best: Deployment | None) -> list[str]:
             "small server at another provider is enough for the third (--sites 3)"
         )
         found.append(
-            "with two data centres, you can fail over by hand to a synchronous standby (for advice, run "
-            "again with --sites 2 --site-loss stop --survive node). Or give each data centre its own lock "
-            "service for its own data"
+            "if you have only two data centres, you have two options. One is manual failover to a "
+            "synchronous standby; for advice on that, run again with --sites 2 --site-loss stop --survive "
+            "node. The other is a separate lock service in each data centre, guarding only the data there"
         )
     if best is None or not best.servers:
         return found
@@ -233,9 +235,10 @@ def _site_warnings(answers: LockAnswers, best: Deployment | None) -> list[str]:
         )
     elif answers.sites == "2":
         found.append(
-            "locks stop working if you lose the data centre that has the primary server or the majority of "
-            "servers. Before you fail over to the other data centre, make sure that the old servers are "
-            "really down. Only a synchronous standby is sure to have all locks and stored values"
+            "locks stop working if you lose your main data centre, the one with the primary or with most of "
+            "the servers. Before you fail over to the other data centre, make sure that the old servers are "
+            "really down. The failover may lose locks and stored values, unless you switch to a synchronous "
+            "standby"
         )
     return found
 

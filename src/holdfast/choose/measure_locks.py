@@ -22,8 +22,10 @@ TTL_S = 2.0
 It is the shortest length that every backend supports.
 """
 SESSION_TTL_S = 1.75
-"""The lease length, in seconds, for benchmarking how soon ZooKeeper frees a killed holder's lock. There the length
-depends on the session timeout. ZooKeeper's default settings allow no shorter lease.
+"""The lease length, in seconds, for benchmarking how soon ZooKeeper frees a killed holder's lock.
+
+A ZooKeeper lease's length is derived from the session timeout. This value results from the shortest timeout that a
+server with default settings allows.
 """
 BATCH_S = 0.005
 WARM = 20
@@ -51,7 +53,7 @@ def measure(
         round_trip_s = _median(client.ping, pairs)
         pair_s, kept_pair_s = _pair(client, pairs), _pair(client, pairs, sticky=True)
         has_session_ttl = client.capabilities.ttl_s is not None
-    say(f"{processes} processes that compete for one lock at the same time")
+    say(f"throughput when {processes} processes compete for one lock at the same time")
     with Team(processes) as team:
         make = functools.partial(HoldfastContender, url, namespace)
         with team.contenders(processes, functools.partial(make, "one by one", Queue())) as crew:

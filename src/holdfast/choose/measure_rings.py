@@ -120,13 +120,13 @@ def _one_by_one(placement: Placement, keys: Sequence[Key]) -> None:
 
 
 def _excess(placement: Placement, keys: Sequence[Key], *, sampled: bool) -> float:
-    """Measure how unevenly a hashing algorithm spreads ``keys`` over its nodes. 1.2 means that the busiest
-    node has 20% too much load.
+    """Measure how unevenly a hashing algorithm spreads ``keys`` over its nodes.
 
-    Even random assignment leaves one node busier than average, so that is the baseline: it scores 1.
+    The result compares the busiest node's load with what it would be if the keys were assigned at random. For
+    example, 1.2 means 20% more load.
 
-    ``sampled`` means that the keys are only a sample. A hash ring's balance is then computed from the ring itself, with
-    a perfectly even spread as the baseline.
+    There is one special case: ``placement`` is a `HashRing`, and ``sampled`` is true because the keys are just a
+    sample. The keys are then ignored. The result is the largest node's share of the ring, divided by its fair share.
     """
     if sampled and isinstance(placement, HashRing):
         return _busiest(balance(placement))

@@ -29,7 +29,7 @@ QUESTIONS = (
         "Are there zones, such as racks or regions, whose nodes can fail together?",
         {
             "yes": "I want the copies of a key to be in different zones",
-            "no": "the copies of a key need not be in different zones, or there is only one copy",
+            "no": "I do not need the copies of a key in different zones, or I keep only one copy",
         },
         "no",
     ),
@@ -38,7 +38,7 @@ QUESTIONS = (
         "churn",
         "Which nodes may be added or removed?",
         {
-            "end": "only the last node is added or removed, as with numbered shards",
+            "end": "nodes are numbered like shards, and only the highest-numbered one is ever added or removed",
             "any": "any node may come or go, for example when it fails or is replaced",
         },
         "any",
@@ -58,7 +58,7 @@ QUESTIONS = (
         "agree",
         "Which programs must all map a key to the same node?",
         {
-            "names": "programs that share only the names of the nodes, not the order in which they were added",
+            "names": "programs that know the names of the nodes, but not the order in which they were added",
             "state": (
                 "programs that share the hash ring's whole state (to_dict), or that all add and remove nodes in "
                 "the same order"
@@ -102,7 +102,7 @@ QUESTIONS = (
         "prefer",
         "If several algorithms are suitable, which do you prefer?",
         {
-            "simple": "the algorithm with the least configuration for clients to share, and the most features",
+            "simple": "the algorithm that is easiest to keep in sync between clients, and has the most features",
             "even": "the algorithm that spreads keys most evenly",
             "fast": "the one with the fastest lookups",
             "small": "the one with the least memory",
@@ -219,7 +219,7 @@ def rules(answers: RingAnswers) -> list[Rule[RingCandidate]]:
             share = one.figures.strays if one.figures else 0.0
             return f"moves keys between nodes that stay{f': {share:.0%} of what moved' if share >= 0.01 else ''}"
         if one.algorithm.moves_more_with_zones and answers.zones == "yes" and answers.replicas > 1:
-            return "with replicas in different zones, a change of nodes moves one copy more than necessary"
+            return "with replicas in different zones, a change of nodes may move two copies of a key instead of one"
         return None
 
     def ranges(one: RingCandidate) -> str | None:

@@ -196,9 +196,9 @@ COLUMNS: tuple[tuple[str, Callable[[WaitingRow], str]], ...] = (
     ("idle\nCPU %", lambda row: f"{row.waiting_cpu_share * 100:.1f}"),
 )
 LEGEND = (
-    "N: the number of waiting processes; 'each' columns: the calls and CPU time of all processes per "
-    "hand-over of the lock; 'idle' columns: the calls and CPU use (% of one core) of all waiting processes "
-    "while another one holds the lock"
+    "N: the number of waiting processes. 'each' columns: server calls and CPU time per hand-over of the "
+    "lock, summed over all processes. 'idle' columns: server calls and CPU use (% of one core) of all "
+    "waiting processes while the lock stays held"
 )
 
 

@@ -98,11 +98,10 @@ def side_by_side(advice: LockAdvice) -> Any:
 def free_after(one: Deployment, ttl_s: float, takeover_s: float) -> str:
     """Return how soon a lock becomes free after its holder has died, as a text such as ``≤ 15 s``.
 
-    The argument ``one`` describes the lock service. Normally the result is the time until a lease of
-    ``ttl_s`` seconds expires.
+    ``one`` is the lock service. Normally the result is the time until a lease of ``ttl_s`` seconds expires.
 
-    In two cases, the result is the time that the service needs to detect the death. One is SQLite, which always detects
-    it. The other is a server that must have detection turned on to meet the user's limit of ``takeover_s`` seconds.
+    Some services can detect the death sooner, and the result is then their detection time. SQLite always detects it.
+    Other services are assumed to do so only if no lease could expire within the user's limit of ``takeover_s`` seconds.
     """
     if one.death_noticed_s is not None and (not one.servers or one.needs_death_detection(takeover_s)):
         return f"≤ {one.death_noticed_s:g} s"
@@ -131,9 +130,9 @@ def show_modes(mode: RankedChoice[ModeOnDeployment]) -> None:
     queue = found["Queue"]
     others = ", ".join(f"{one.strategy} {one.handovers_per_s:,.0f}" for one in found.values() if one is not queue)
     show_text(
-        f"  polling is not recommended: with {queue.waiters} waiters, the queue handed over the lock "
-        f"{queue.handovers_per_s:,.0f} times a second; other ways of waiting reached: {others} (holdfast "
-        "bench waiting measures this)"
+        f"  polling is not recommended, because it is slower: with {queue.waiters} waiters, the queue handed "
+        f"over the lock {queue.handovers_per_s:,.0f} times a second, compared with {others} (holdfast bench "
+        "waiting measures this)"
     )
 
 
@@ -147,7 +146,7 @@ def show_others(best: Deployment) -> None:
         if name == "holdfast" or not name.startswith(("holdfast", "PostgreSQL advisory")):
             handovers, longest_ms = table.figure(name, "hand-overs/s") or 0, table.figure(name, "max ms") or 0
             figures.append(f"{name} {number(handovers)} ({duration(longest_ms / 1e3)})")
-    what = "with 8 processes that each hold the lock for 1 ms: hand-overs per second, and the longest wait in brackets"
+    what = "in hand-overs per second when 8 processes each hold the lock for 1 ms (longest wait in brackets)"
     show_text(f"\nOther locks on this engine, {what}: {'; '.join(figures)}. See {shipped.source('locks').page}")
 
 

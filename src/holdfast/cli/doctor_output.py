@@ -65,8 +65,8 @@ def measured(report: DoctorReport) -> list[str]:
                 f"± {duration(within_s)}"
             )
     lines.append(
-        f"suggested: ttl_s={report.suggestion.ttl_s:g}, since the minimum lease length that leaves time for "
-        f"renewals is {report.suggestion.in_words()}"
+        f"suggested: ttl_s={report.suggestion.ttl_s:g}. To leave time for renewals, a lease must last at "
+        f"least {report.suggestion.in_words()}"
     )
     return lines
 

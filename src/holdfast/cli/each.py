@@ -185,8 +185,9 @@ def only_looks(options: Options) -> bool:
     type=DURATION,
     metavar="TIME",
     help=(
-        "If the job has no items yet, wait up to TIME for another process to add some. The default depends "
-        "on this process's input: no wait for a pipe or file, no limit for a terminal, and 1m for /dev/null."
+        "If the job has no items yet, wait up to TIME for another process to add some. By default, do not "
+        "wait if the input is a pipe or file. Wait without limit if stdin is a terminal, and for 1m if it is "
+        "/dev/null."
     ),
 )
 @click.option("--dry-run", is_flag=True, help="Print the commands that are left to run, and run none of them.")
@@ -254,7 +255,8 @@ def command(
     if keep_order and batch > 1 and not (collect or results):
         raise Misuse(
             "--keep-order cannot order the output of batches, because a batch mixes items from all over the "
-            "input: leave --batch out, or add --results to get one line per item, which --keep-order can sort"
+            "input: leave --batch out, or add --results to print each item's result separately, in input "
+            "order"
         )
     # Log errors only, because an outage of the server would otherwise log a warning for each of
     # the job's many partitions.
@@ -311,7 +313,10 @@ def warn_of_parallel(cmd: tuple[str, ...]) -> None:
         hint = (
             "give the items on stdin"
             if ":" in found[0]
-            else """to remove a file's extension, for example, use a shell: sh -c 'f={}; echo "${f%.*}"'"""
+            else (
+                """use a shell to edit file names instead; this example removes the extension: sh -c 'f={}; echo "
+""${f%.*}"'"""
+            )
         )
         say(
             f"{found[0]} is GNU parallel syntax, which holdfast does not support and passes to your command "
@@ -351,11 +356,12 @@ def read_input(source: IO[bytes] | None, null: bool) -> tuple[JobInput, float]:
     """Start reading a batch job's items from the file ``source``, or from stdin if it is None. With ``null``, items
     are separated by NUL bytes.
 
-    Return the items and the default for ``--wait``: how many seconds to wait for other
-    processes to add items to the job.
+    Return ``(items, wait_s)``. A process without input relies on other processes to add items to the job. ``wait_s`` is
+    how many seconds it waits for them, unless the user gives ``--wait``:
 
-    That time is 0 if there is input to read. If stdin is a terminal or closed, there are no items and the time is
-    infinite. For /dev/null, there are no items and the time is `WAIT_S`.
+    * 0 if there is input to read.
+    * Infinite if stdin is a terminal or closed.
+    * `WAIT_S` if stdin is /dev/null.
     """
     if source is not None:
         return start_reading(source, say, null=null), 0.0

@@ -89,8 +89,8 @@ def print_summary(summary: JobSummary) -> None:
     if summary.dead > summary.failed:
         unlisted = count(summary.dead - summary.failed, "item that failed before is", "items that failed before are")
         click.echo(
-            f"  note on earlier runs of this job: {unlisted} not in the input any more, and not counted as "
-            "failed in this run",
+            f"  this run does not count old failures of items that were removed from the input: {unlisted} "
+            "not in the input any more",
             err=True,
         )
     if summary.cut:

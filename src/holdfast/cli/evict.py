@@ -61,9 +61,8 @@ before the name, as in ``election:nightly``.
 def command(client: Client, name: str, kind: str, token: int | None, include_waiting: bool) -> None:
     chosen = find_claims(client, kind, name, token=token, include_waiting=include_waiting)
     if kind == "lock" and client.capabilities.weighted and not (token and chosen):
-        # A name can have two locks behind it. `holdfast run --shared` holds shared:NAME, and so does the semaphore
-        # mode, -n. An exclusive run takes lock:NAME, and then waits until shared:NAME is free. So look for processes to
-        # evict in shared:NAME first: its holders are the ones that block everybody.
+        # Evict the holders of shared:NAME first, because they block everybody else. Commands run with --shared or
+        # --holders hold that lock. An exclusive run holds lock:NAME, but must still wait until shared:NAME is free.
         sharing = find_claims(client, "shared", name, token=token, include_waiting=include_waiting)
         chosen = sharing + chosen if include_waiting else sharing or chosen
     if not chosen:

@@ -57,8 +57,8 @@ request is withdrawn then, but a leader that is stopping its command still hands
 def command(client: Client, name: str, to: str | None, stay_out: float, timeout: float) -> None:
     if lacks_file(client.session.engine):
         raise Unavailable(
-            f"nobody leads the election {name}, because the SQLite file for its locks does not exist: give "
-            "--engine the URL that the leader uses"
+            f"cannot find the leader of the election {name}, because the SQLite file for its locks does not "
+            "exist: give --engine the URL that the leader uses"
         )
     leader = client.election(name).hand_over(to, stay_out_s=stay_out, timeout_s=timeout)
     click.echo(f"{printable(leader.owner)} leads {printable(name)} (token {leader.token})")

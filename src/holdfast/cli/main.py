@@ -21,7 +21,7 @@ from .verbs import VerbGroup
 VERBS = {
     "run": "Run a command while holding a lock.",
     "lead": "Keep a command running on exactly one machine.",
-    "handover": "Move the command of `holdfast lead` to another machine, with no overlap.",
+    "handover": "Stop a command that `holdfast lead` runs, then start it on another machine.",
     "probe": "Check the health of `holdfast lead`, as a container's liveness probe.",
     "each": "Run a command for each line of input; machines can share the work.",
     "place": "Show on which node each key is placed.",

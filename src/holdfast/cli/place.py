@@ -270,7 +270,7 @@ def in_words(placement: Placement, shares: Balance, keys: int) -> str:
     busiest = shares.loads[shares.busiest]
     copies = "" if shares.copies == 1 else f", {shares.copies} copies each"
     return (
-        f"{placement.algorithm}, {len(placement)} nodes, {placement.hash}: each node's share "
-        f"{of[shares.source]}{copies}; the busiest node, {printable(shares.busiest)}, has "
-        f"{busiest.excess:.2f} times its fair share"
+        f"{placement.algorithm}, {len(placement)} nodes, hash function {placement.hash}: the busiest node, "
+        f"{printable(shares.busiest)}, has {busiest.excess:.2f} times its fair share "
+        f"({of[shares.source]}{copies})"
     )

@@ -110,7 +110,7 @@ class RunVerb(Verb):
     "-q",
     "--quiet",
     is_flag=True,
-    help="Print only errors. Failing to get the lock because another process holds it is not printed either.",
+    help="Print only errors. A lock that another process holds is not reported as an error.",
 )
 @click.option(
     "-E",

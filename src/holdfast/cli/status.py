@@ -78,12 +78,12 @@ def in_pages(
     session: Session, prefix: str, order: Callable[[Listed], Any] | None = None
 ) -> tuple[Overview, Iterator[Sequence[Snapshot]]]:
     """Read the status of everything whose name starts with ``prefix``: locks, leader elections and groups of processes.
-    Locks are read one page at a time.
 
-    Return two things. The first is an overview with all of the status, except that it has only the first page of locks.
-    The second is an iterator that reads the remaining pages.
+    There may be many locks, so they are read one page at a time. Return ``(overview, pages)``. ``overview`` has the
+    first page of locks, and everything that is not a lock. ``pages`` is an iterator that reads the remaining locks.
 
-    ``order`` is the sort key for the locks. By default, those with the most waiters come first.
+    ``order`` is the key by which all locks are sorted before they are split into pages. By default, those with
+    the most waiters come first.
     """
     found = drive(find(session, prefix))
     locks = found.locks if order is None else sorted(found.locks, key=order)

@@ -240,7 +240,7 @@ def health(member: MemberStatus) -> str:
 def state(portion: MemberPartitions) -> str:
     """Return the health of a worker process as text for the status table, such as ``alive`` or ``leaving``.
 
-    ``portion`` is the worker's status, including how many partitions of the work it owns.
+    ``portion`` describes the worker's portion of a shared workload: who the worker is, and how many partitions it owns.
     """
     if portion.member is not None:
         return health(portion.member)
@@ -295,8 +295,8 @@ def _places(places: Sequence[PartitionStatus]) -> Table:
 
 
 def _load(load: float | None) -> str:
-    """Format ``load`` for the status table, as in ``12.5`` or ``4,800``. It is a number by which an application reports
-    how busy a worker's partitions are. None gives an empty string.
+    """Format a worker's self-reported ``load`` for the status table, as in ``12.5`` or ``4,800``.
+    None gives an empty string.
     """
     if load is None:
         return ""
@@ -318,7 +318,7 @@ def waits(lock: Snapshot) -> str:
         return f"{text}; nobody holds it now"
     oldest = max(holding, key=lambda claim: claim.age_s)
     others = f" and {len(holding) - 1:,} more" if len(holding) > 1 else ""
-    return f"{text}; held by {printable(oldest.owner)}{others}, which asked for the lock {span(oldest.age_s)} ago"
+    return f"{text}; held by {printable(oldest.owner)} (which asked for the lock {span(oldest.age_s)} ago){others}"
 
 
 def story(failover: Failover) -> Iterator[str]:

@@ -268,7 +268,8 @@ def _show_status(found: StoreStatus) -> None:
     map = found.map
     show_text(
         f"{printable(map.name)}: {map.replicas} copies of each key; a write waits for {map.write} nodes, a "
-        f"read for {map.read}; version (epoch) {map.epoch} of the node list{'' if map.strict else '; a cache'}"
+        f"read for {map.read}; the node list is at version (epoch) "
+        f"{map.epoch}{'' if map.strict else '; a cache'}"
     )
     columns = ("node", "where", "weight", "zone", "state", "compared", "restart", "keeps hints for")
     table = plain_table(*columns, numbers=("weight",))

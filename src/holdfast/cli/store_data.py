@@ -43,10 +43,10 @@ PROGRESS_S = 1.0
 
 def _with_store(command: Callable[..., Any], *, creates: bool = False) -> Callable[..., Any]:
     """Decorate a click command so that it receives an open key-value store as its argument ``store``. Also add the
-    options that say where the store's nodes are.
+    options that say where the store's servers are.
 
-    The user may list nodes on which the store does not exist yet. By default, that is an error. If this decorator gets
-    ``creates=True``, the store is created on them.
+    If the user lists servers that hold no store yet, the command fails. Pass ``creates=True`` to this decorator to set
+    up a new store on them instead.
     """
 
     @functools.wraps(command)
@@ -201,7 +201,7 @@ def _import_redis(
         if monotonic() - printed_at > PROGRESS_S:
             printed_at = monotonic()
             what = "read" if progress.round == 1 else "checked"
-            say(f"import from Redis: {what} {progress.keys:,} of {progress.of:,} keys")
+            say(f"import from Redis: {progress.keys:,} of {progress.of:,} keys have been {what} so far")
 
     with closing(RedisSource(url, prefix.encode())) as source:
         report = import_redis(store, source, replace=replace, delete=delete, dry_run=dry_run, told=tell)
@@ -209,7 +209,7 @@ def _import_redis(
     say(_as_text(report.first, dry_run))
     for kind, (count, names) in report.left_out.items():
         say(
-            f"left out of the import: {count:,} keys (type or reason: {kind}): "
+            f"left out of the import: {count:,} keys ({kind}), namely "
             f"{', '.join(map(shown, names))}{', …' if count > len(names) else ''}"
         )
     for place in unread:
@@ -217,8 +217,8 @@ def _import_redis(
     if delete:
         deleted = "would be deleted" if dry_run else "deleted"
         say(
-            f"{report.deleted:,} previously imported keys {deleted} from the store, because the source Redis "
-            "server no longer has them"
+            f"the source Redis server no longer has {report.deleted:,} previously imported keys ({deleted} "
+            "from the store)"
         )
     if dry_run:
         return report.left_out.keys() <= {OWN}
@@ -229,9 +229,8 @@ def _import_redis(
         )
     else:
         say(
-            "checked: except for any keys reported as left out, all "
-            f"{'' if report.complete else 'other '}keys that were read from the source Redis server are in "
-            "the store"
+            f"checked: all {'' if report.complete else 'other '}keys that were read from the source Redis "
+            "server are in the store; keys reported as left out are not"
         )
     return report.complete
 

@@ -305,7 +305,7 @@ def planned(
     for what, given_names, found in (("workload", workloads, refused), ("fault", faults, impossible)):
         for name, why in found.items():
             if given_names:
-                raise Unsupported(f"cannot test {target.title} with the {what} {name} that you asked for: {why}")
+                raise Unsupported(f"cannot test {target.title} with the {what} '{name}' that you asked for: {why}")
     return StormPlan(
         tuple(name for name in workloads or WORKLOADS if name not in refused),
         tuple(name for name in chosen if name not in impossible),
@@ -323,7 +323,9 @@ def show(outcome: StormOutcome) -> None:
         promised = [one.verdict for one in outcome.judged if one.workload == name and one.promised]
         bare = [one.verdict for one in outcome.judged if one.workload == name and not one.promised]
         kept = ", ".join(verdict.name for verdict in promised if verdict.ok)
-        click.echo(f"  {name:11} ran with {outcome.acquired[name]:6,} acquisitions; these guarantees held: {kept}")
+        click.echo(
+            f"  {name:11} workload acquired locks {outcome.acquired[name]:6,} times; these guarantees held: {kept}"
+        )
         for verdict in promised:
             if not verdict.ok:
                 click.echo(f"    {verdict}")

@@ -32,9 +32,9 @@ class _Widths(NamedTuple):
 
 
 def plain_table(*headers: str, numbers: Container[str] = ()) -> Table:
-    """Return an empty, borderless table with the given column headers.
+    """Return an empty, borderless table with one column for each of ``headers``.
 
-    The keyword argument ``numbers`` lists the headers of numeric columns, which are right-aligned.
+    Columns are left-aligned, except for those whose header is listed in ``numbers``.
     """
     table = Table(box=None, pad_edge=False, header_style="")
     for header in headers:

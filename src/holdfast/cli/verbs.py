@@ -134,8 +134,8 @@ class Verb(click.Command):
             ) from None
         if taken := [*map(_names, given), *["--"] * ("--" in words)]:
             say(
-                f"{', '.join(taken)} after {cmd} is treated as an option of the command '{path}'; if you "
-                f"meant it for your own program, put '--' before {cmd}"
+                f"holdfast treats {', '.join(taken)} after {cmd} as an option of '{path}'; if you meant it "
+                f"for your own program, put '--' before {cmd}"
             )
 
     def _check_hyphens(self, ctx: click.Context, args: Sequence[str]) -> None:

@@ -86,9 +86,9 @@ def show(follower: StatusFollower) -> None:
                 while control.exit_code is None and not control.is_suspended:
                     if control.is_resized:
                         control.is_resized = False
-                        # A terminal resize only needs a redraw, so the status is not read in this iteration. But the
-                        # last wake-up may also have been for a status change. Post a change notification, so that the
-                        # next iteration does not miss it.
+                        # After a terminal resize, redraw without reading the status. The wait() call below discards all
+                        # pending notifications, so it may have dropped a status change. Post one again, so that the
+                        # next iteration reads the status.
                         follower.mailbox.post(Signal(CHANGED))
                     else:
                         events.extend(drive(follower.look()))

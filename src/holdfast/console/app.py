@@ -134,7 +134,8 @@ class Console:
         """Handle an HTTP request to take a lock away from a client, or to remove a waiting
         client from the lock's queue.
 
-        The request body names the lock, and identifies the client by the token that the status shows for it.
+        The request body names the lock, and gives the token of the client's entry in the queue. Both holders and
+        waiters have such an entry.
         """
         self._check_change(request)
         body = await _read_body(request, kind=str, name=str, token=int)

@@ -34,10 +34,16 @@ SHARE = 0.01
 """The web console's budget for polling. Its requests may keep the lock server busy for this fraction of the time."""
 
 PART_SHARE = 0.003
-"""The fraction of the lock server's time that the web console may use for each of three polling tasks.
+"""The polling budget for each of the web console's three main kinds of reads, as a fraction of the time that the
+lock server may be kept busy.
 
-One task reads elections, groups and partitions. Another reads the locks that are visible in a browser. The third lists
-the names of all locks. Polling the remaining locks gets what is left of the console's total budget, `SHARE`.
+The three kinds are:
+
+* Reading elections, groups and partitions.
+* Reading the locks that are visible in a browser.
+* Listing the names of all locks.
+
+Whatever remains of the total budget, `SHARE`, is spent on locks that are not visible.
 """
 
 EVERY_S, SIGNALLED_S = 1.0, 0.25
@@ -50,8 +56,10 @@ BATCH = 100
 
 PROBE_TTL_S = 5.0
 REMEMBERED, ENOUGH = 10, 5
-"""The console times its requests to estimate the load on the server. It keeps the last `REMEMBERED` timings for each
-kind of request. It trusts them once it has `ENOUGH`.
+"""The console times its requests to estimate the load on the server. It keeps the last `REMEMBERED`
+timings for each kind of request.
+
+With fewer than `ENOUGH` timings, the estimate is capped at a typical value, `USUAL_S`.
 """
 
 USUAL_S = 40e-6
@@ -84,7 +92,8 @@ class StatusCollector:
         self._listed = False
         self._complete = False
         self._took_s: dict[str, deque[float]] = {}  # maps a kind of request to the durations of the last such requests
-        self._requests = 0  # the number of requests in the last status poll of elections, groups and partitions
+        # How many requests were sent the last time that elections, groups and partitions were polled.
+        self._requests = 0
         # Each kind of status data is refreshed on its own schedule. These are the times at
         # which the next reads are due.
         self._fleet_at = self._signalled_at = self._view_at = self._list_at = self._rest_at = 0.0
@@ -166,8 +175,8 @@ class StatusCollector:
         The first call reads every partition. Later calls reread only those that are changing owner, and reuse the last
         known status of the others.
 
-        ``lengths`` keeps track of how long each lease seems to last, which helps to spot overdue renewals.
-        ``patience_s`` is the request timeout in seconds.
+        Servers report only how much time a lease has left. ``lengths`` estimates each lease's full TTL from that, to
+        help spot overdue renewals. ``patience_s`` is the request timeout in seconds.
         """
         began = self._runtime.now()
         await self._session.call(self._engine.ping(), began + patience_s)
@@ -190,11 +199,12 @@ class StatusCollector:
         return replace(view, locks=(), announcing=announcing, read_at=self._runtime.now())
 
     def _moving(self, sets: Iterable[PartitionsStatus]) -> list[Turnstile]:
-        """Choose the partitions whose owner the console should look up again, and return their locks. A process owns a
-        partition of some shared work by holding its lock.
+        """Return the locks that the web console should poll to find out who now owns certain partitions of shared work.
 
-        ``sets`` has the last known status of each set of partitions. Only partitions that have no owner, or are
-        changing owner, are chosen. At most `BATCH` are returned, starting with those that were looked up longest ago.
+        Each partition has a lock, which its owner holds. Only partitions that have no owner, or are changing owner, are
+        chosen. ``sets`` has the last known status of each set of partitions.
+
+        At most `BATCH` locks are returned, starting with those that were polled longest ago.
         """
         moving = [partition_turnstile(one.name, number) for one in sets for number in unsettled(one)]
         return heapq.nsmallest(BATCH, moving, key=lambda one: self._seen_at.get(one.address, 0.0))
@@ -328,13 +338,13 @@ class StatusCollector:
                 known.pop(address, None)
 
     def _add_cost(self, kind: str, count: int, began: float) -> float:
-        """Record the duration of ``count`` requests that have just finished, and return how many seconds the
-        server probably spent on them.
+        """Record the duration of a batch of ``count`` requests that has just finished. Return how many seconds the
+        server probably spent on it.
 
-        ``began`` is when they were sent. ``kind`` is the type of request, such as "list".
+        ``began`` is when the batch was sent. ``kind`` is the type of its requests, such as "list".
 
-        The estimate uses the fastest recent request of that type. Slower ones include delays that
-        are not work for the server.
+        The estimate is ``count`` times the shortest recent time per request of that type. Longer times include delays
+        that are not work for the server.
         """
         now = self._runtime.now()
         took_s = self._took_s.setdefault(kind, deque(maxlen=REMEMBERED))

@@ -68,9 +68,9 @@ async def open_cell(session: Session, cell: str, claim_state: ClaimState, give_u
     """
     if claim_state.claim.weight < claim_state.turnstile.capacity:
         raise Misuse(
-            "writing to a stored value (cell) needs an exclusive lease: use a lock, not a semaphore or a "
-            f"read lock; this lease holds only {claim_state.claim.weight} of {claim_state.turnstile.capacity} "
-            f"permits of {claim_state.turnstile.address}"
+            "writing to a stored value (cell) needs an exclusive lease, but this lease holds only "
+            f"{claim_state.claim.weight} of {claim_state.turnstile.capacity} permits of "
+            f"{claim_state.turnstile.address}; use a lock, not a semaphore or a read lock"
         )
     if claim_state.ended:
         raise LeaseLost(lost_message(claim_state))
@@ -101,9 +101,10 @@ async def put(
 
     Return one bool per change, which says whether it had an effect. For example, deleting a missing entry gives False.
 
-    Raises `StaleToken` if another client has taken over the cell, and `Unavailable` if nothing was written. Raises
-    `OutcomeUnknown` if the write may or may not have happened. The next call then resends that write first, so a
-    delayed copy can never overwrite a later value.
+    Raises `StaleToken` if another client has taken over the cell, and `Unavailable` if nothing was written.
+
+    Raises `OutcomeUnknown` if the write may or may not have happened. The next call then completes that write before
+    starting its own. This keeps the writes in order.
     """
     for data in (value, *(change.value for change in changes)):
         if data is not None and not isinstance(data, bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
@@ -177,11 +178,13 @@ async def read(
 
 
 async def read_own(session: Session, opening: CellOpening, keys: Sequence[str] | None) -> CellSnapshot:
-    """Read key-value entries from a record that this client has opened for writing. ``opening`` is the handle that
-    `open_cell` returned for it.
+    """Read entries from a cell, a lock-protected record of key-value entries, and check that this
+    client can still write to it.
 
-    ``keys`` selects the entries to read, and None selects all. Raises `StaleToken` if the handle is outdated, because
-    someone has opened the record again.
+    ``opening`` is the client's write handle, as returned by `open_cell`. ``keys`` selects the entries to
+    read, and None selects all.
+
+    Raises `StaleToken` if a later call of `open_cell` has made the handle invalid.
     """
     if opening.pending is not None:
         await _settle(session, opening, *opening.pending)
@@ -202,7 +205,7 @@ def _stale(cell: str, fence: Fence, token: int, maybe_written: bool = False) -> 
     else:
         why = (
             f"writes to the stored value (cell) {cell!r} are refused, because another holder of the lock has "
-            f"taken it over with fencing token {token}; this lease has the token {fence.token}"
+            f"taken over write access with fencing token {token}; this lease has the token {fence.token}"
         )
     if maybe_written:
         why += "; the last write may have been applied anyway, because the reply to an earlier attempt was lost"

@@ -35,8 +35,10 @@ UnderWay = Literal["", "renewal", "release"]
 
 
 class ClaimObserver(Protocol):
-    """Callbacks for a lease that this client holds. They report that other clients want the lock, ask whether to
-    release it, and report the end of the lease.
+    """Callbacks through which a client informs and consults the code that uses one of its leases.
+
+    The client calls `on_wanted` when others want the lock, and `on_ended` when the lease ends. It calls `may_release`
+    to ask for permission to release the lock.
     """
 
     # Any thread may call the methods below.
@@ -54,7 +56,9 @@ class ClaimObserver(Protocol):
         ...
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Receive the news that the lease ``claim_state`` was released or lost."""
+        """Called when the lease ``claim_state`` has been released or lost. Implement this method
+        to clean up after the lease.
+        """
 
 
 class ClaimState:
@@ -121,15 +125,15 @@ class ClaimState:
         # The time at which the lease expires. Before the server's first reply there is no lease that could expire,
         # so this starts as infinity.
         self.deadline = NEVER_S
-        # A helper process may renew this lease too. If so, this is a callable that returns when the lease
-        # expires according to the helper.
+        # A helper process may renew this lease too. If so, this attribute is a function, and its return value is the
+        # lease's expiry time as known to the helper.
         self.helper_deadline: Callable[[], float] | None = None
         self.due = NEVER_S
         # The time at which a waiting client will next ask the server whether it has got the lock.
         self.check_at = NEVER_S
         self.hold_until = NEVER_S
-        # The time of the next check whether to release a cached lock. With sticky=True, a client keeps a lock cached
-        # after the application is done with it.
+        # With sticky=True, a client keeps a lock after the application is done with it. At this time, the client will
+        # next consider releasing that lock.
         self.release_at = NEVER_S
         self.scheduled_at = NEVER_S
         self.under_way: UnderWay = ""

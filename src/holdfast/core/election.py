@@ -181,10 +181,10 @@ class Candidacy:
         return self._record.with_steps(self._steps)._replace(**fields).dump()
 
     async def update(self, session: Session, claim_state: ClaimState, payload: bytes | None) -> None:
-        """Publish the leader's status for observers of the election. The status consists of its progress notes and
-        the application's own data.
+        """Publish the leader's status for observers of the election. The status consists of the application's own data,
+        and any progress that was recorded with `note`.
 
-        ``payload`` replaces that data, unless it is None. ``claim_state`` tracks the leader's lease.
+        ``payload`` replaces the application's data, unless it is None. ``claim_state`` tracks the leader's lease.
 
         Do not call this method concurrently. Raises `LeaseLost` or `StaleToken` if this process no longer leads.
         """
@@ -279,12 +279,13 @@ class LeadershipBase(LeaseBase):
         return self._term.predecessor
 
     def note(self, step: str = "", *, state: str = "") -> None:
-        """Record this leader's progress as free text, for processes that observe the election. An example is
-        ``note("loaded the cache", state="running")``.
+        """Record this leader's progress as free text, for processes that observe the election.
 
-        ``step`` says what the leader has just completed. The first 20 steps appear in `Election.history`.
-        ``state`` says what the leader is doing now, and observers see it as `Leader.state`. Either argument
-        is ignored if it is empty.
+        ``step`` is something that the leader has just finished, such as "loaded the cache". The first 20 steps
+        appear in `Election.history`.
+
+        ``state`` is what the leader is doing now, such as "running". Observers see it as `Leader.state`. Either
+        argument is ignored if it is empty.
 
         This method does no I/O: the next `update` or `resign` publishes what was recorded. Raises `Misuse` for the
         state "resigned", which only `resign` may set.

@@ -11,8 +11,8 @@ async def remove_claim(session: Session, turnstile: Turnstile, claim_id: str) ->
 
     Raises `Unavailable` if the engine does not answer.
     """
-    # Evict in two steps. The first request deletes the client's entry from the lock's queue. The second stores a
-    # tombstone, which stops delayed requests from bringing the entry back. A combined request could make the evicted
-    # client mistake the eviction for its own release.
+    # First delete the client's queue entry. Then store a tombstone, so that a delayed request cannot bring the entry
+    # back. The steps are separate because a tombstone records whether it replaced an entry. If it did, the evicted
+    # client's own release would be reported as a success.
     for tombstone in (False, True):
         await session.call(session.engine.leave(turnstile, claim_id, tombstone))

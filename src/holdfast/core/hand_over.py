@@ -61,10 +61,10 @@ def call_on_request(session: Session, claim_state: ClaimState, callback: Callabl
 
 
 class _WatchEnder:
-    """A listener that stops a `Watch` when a lease ends.
+    """A listener that calls ``watch.end()`` when a lease ends.
 
-    An election's leader registers one on its lease, so that it stops watching for requests to
-    resign once it no longer leads.
+    An election's leader watches for requests to resign. This listener stops the watching once
+    the leader's lease is over.
     """
 
     def __init__(self, watch: Watch[Any]) -> None:
@@ -214,13 +214,13 @@ class _Asking:
         return not self._is_former(leader) if self._to is None else is_named(self._to, leader.owner)
 
     def _is_former(self, leader: Leader) -> bool:
-        """Return whether ``leader`` is the old leader: the one that led the election when this
+        """Return whether ``leader`` is the old leader: the candidate that led the election when this
         attempt to replace it began.
 
-        The old leader may have resigned and been elected again since then.
+        The result is also True if that candidate has resigned and been elected again.
         """
-        # A matching `owner` name is not enough, because all threads of a process share that name. So rule out
-        # `_rivals`, the candidates that we saw waiting behind the old leader.
+        # The `owner` name identifies only a process, and one process can run several candidates. `_rivals` has the
+        # candidates that were waiting while the old leader led, so none of them is the old leader.
         return self._former is not None and leader.owner == self._former.owner and leader.id not in self._rivals
 
     def _can_follow(self, seen: _QueueState) -> bool:
@@ -244,8 +244,8 @@ class _Asking:
     async def _ask(self, leader: Leader) -> None:
         await self.withdraw()
         session = self._session
-        # `stay_out_s` keeps the original leader from campaigning again right after it resigns. We may also have to ask
-        # a later leader to resign, if the wrong candidate was elected. That one may campaign again at once.
+        # After it resigns, the old leader must stay out of the election for `stay_out_s` seconds. If someone other than
+        # the chosen successor wins next, we ask that winner to resign too. But that winner need not stay out.
         stay_out_s = self._stay_out_s if self._is_former(leader) else 0.0
         payload = StoredRequest(session.owner, leader.id, self._to, stay_out_s).dump()
         self._request = group.new_member(session, self._requests, payload, None)
@@ -263,10 +263,10 @@ class _Asking:
             )
         if self._asked == seen.leader.id:
             return (
-                f"{seen.leader.owner} still leads {address}, although it was asked to resign. It may still be "
-                "stopping its work; the candidate that has waited longest will then take over. Otherwise it "
-                "hangs or ignores requests to resign: stop that process, or evict it. After an eviction, "
-                "there may be two leaders for a moment"
+                f"{seen.leader.owner} still leads {address}, although it was asked to resign. If it is still "
+                "stopping its work, wait: the candidate that has waited longest will take over. If it hangs "
+                "or ignores requests to resign, stop that process or evict it. After an eviction, there may "
+                "be two leaders for a moment"
             )
         who = "no other candidate" if self._to is None else f"no candidate {shown(self._to)}"
         others = ", ".join(list(seen.waiting.values())[:5])

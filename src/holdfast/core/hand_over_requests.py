@@ -29,7 +29,7 @@ class StoredRequest(NamedTuple):
     stay_out_s: float
 
     def dump(self) -> bytes:
-        """Encode this request for a leader to resign as JSON.
+        """Encode this request as JSON, for storing on the server.
 
         The field ``owner`` is left out, because the server already records which process sent each request.
         """
@@ -63,11 +63,12 @@ async def read_requests(session: Session, elected: Turnstile, give_up_at: float 
 
 
 async def is_another_named(session: Session, elected: Turnstile, give_up_at: float) -> bool:
-    """Return whether this process must give up its turn to lead, because another waiting
-    candidate was chosen as successor.
+    """Return whether someone has named another waiting candidate as the next leader, by calling ``hand_over(to=...)``.
 
-    ``elected`` identifies the election. A successor is chosen with ``hand_over(to=...)``. If several such requests name
-    different candidates, the oldest one wins, so that two candidates never wait for each other.
+    ``elected`` identifies the election. If the result is True, this process must step aside when it wins.
+
+    If several requests name different candidates, only the oldest request counts. Otherwise two named candidates could
+    keep stepping aside for each other.
     """
     if not session.engine.capabilities.groups:
         return False

@@ -73,7 +73,7 @@ class LeaseHolder:
         # For an asyncio task, this is a weak reference to an object that holds the task's local values. That object can
         # also tell whether the task has finished. For a thread, this stays None.
         self.local_values: weakref.ref[Any] | None = None
-        self._mutex = mutex  # Other threads change this object too, for example when they notice that a lease was lost.
+        self._mutex = mutex  # Other threads also update `held`, for example when a lease is lost.
         # `everyone` is the client's set of all `LeaseHolder` objects: one for each thread or task that holds leases,
         # even if that thread or task has since ended.
         self._everyone = everyone
@@ -88,10 +88,10 @@ class LeaseHolder:
         return local_values is None or bool(local_values.has_ended())
 
     def move(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
-        """Move this record of held locks into a forked child process.
+        """Take over this record of a thread's or task's locks after a fork. Call this method in the child process.
 
-        The child needs the record to exit ``with`` blocks that the parent entered. ``mutex`` guards the record from now
-        on. The record is added to ``everyone``, the child's set of all such records.
+        The child needs the record to exit ``with`` blocks that the parent entered. ``mutex`` is the child's own mutex,
+        and replaces the parent's. ``everyone`` is the child's set of all such records, and this record is added to it.
         """
         # The thread or task that holds these locks runs only in the parent process, so mark it
         # as gone in the forked child.
@@ -113,8 +113,8 @@ class LeaseHolder:
             if type(claim_state) is ClaimState:
                 claim_state.observer = AbandonedLeaseWatch()
             elif claim_state is not None:
-                # The lock has `sticky=True`, so many acquisitions share one lease. `claim_state` is then a `StickyUse`,
-                # which stands for this acquisition alone.
+                # With `sticky=True`, the client reuses one lease for many acquisitions. Only this acquisition was
+                # abandoned, so put the watch on its own `claim_state` and not on the shared lease.
                 claim_state.abandoned_watch = AbandonedLeaseWatch()
 
     def add(self, key: str, new: Acquisition) -> None:
@@ -129,7 +129,8 @@ class LeaseHolder:
     def top(self, key: str, block: object = None) -> Acquisition | None:
         """Return this thread's or task's latest unreleased acquisition of the lock ``key``, or None.
 
-        To find the acquisition that ``with some_lock:`` made instead, pass ``block=some_lock``.
+        If ``block`` is given, it is the lock object of a ``with`` statement. Only acquisitions made by
+        ``with block:`` are then considered.
         """
         for acquisition in reversed(self.held.get(key, ())):
             if acquisition.lease is not None if block is None else acquisition.block is block:
@@ -137,14 +138,14 @@ class LeaseHolder:
         return None
 
     def take_out(self, key: str, block: object) -> tuple[Any, bool]:
-        """Remove one acquisition of the lock ``key`` from this thread's or task's records.
+        """Forget one acquisition of the lock ``key``, and return ``(lease, must_release)``.
         Nothing is sent to the server.
 
-        At the end of ``with some_lock:``, pass ``block=some_lock`` to remove what that statement acquired. Pass None to
-        remove the latest acquisition.
+        If ``block`` is None, the latest acquisition is forgotten. Otherwise ``block`` is a lock object, and the
+        acquisition made by ``with block:`` is forgotten.
 
-        Return ``(lease, must_release)``. ``must_release`` is False if, for example, an outer acquisition of a reentrant
-        lock still uses the lease. Raises KeyError if there is no such acquisition.
+        ``must_release`` says whether the caller has to release the lease. For example, it is False while an outer
+        acquisition of a reentrant lock still uses the lease. Raises KeyError if there is no such acquisition.
         """
         with self._mutex:
             if block is None and key not in self.held:
@@ -185,8 +186,9 @@ class LeaseHolder:
 
 
 class AbandonedLeaseWatch:
-    """An observer of a lock whose holder, a thread or task, ended without releasing it. It logs a warning if other
-    clients wait for the lock.
+    """An observer that logs a warning when other clients wait for an abandoned lock.
+
+    A lock is abandoned if the thread or task that holds it has ended without releasing it.
     """
 
     # The warning is logged once the other clients have waited for one full lease length (`ttl_s` seconds).
@@ -217,9 +219,7 @@ class AbandonedLeaseWatch:
         return False
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Do nothing when the lease ends. This class only warns about abandoned locks that
-        still block other clients.
-        """
+        """Do nothing. An abandoned lock needs no cleanup by this observer when its lease ends."""
 
 
 class OwnerLifetime:
@@ -300,9 +300,8 @@ class HeldLeases:
             return
         if own.ended:
             own.ended.pop(key, None)
-        # Normally a lock is taken off the list of held locks as soon as its lease ends. There are two exceptions. A
-        # `with` block needs its entry until the block exits. And a lease that combines two locks cannot report its end,
-        # because it has no `_claim_state`.
+        # Normally we forget an acquisition as soon as its lease ends. But a `with` block needs the acquisition until
+        # the block exits. And only a lease with a `_claim_state` can tell us that it has ended.
         if block is not None or not hasattr(lease, "_claim_state"):
             own.add(key, Acquisition(lease, block))
             return
@@ -315,7 +314,7 @@ class HeldLeases:
             own.forget(new)
 
     def pop(self, key: str, block: object = None) -> tuple[Any, bool]:
-        """Remove the record that the current thread or task holds the lock ``key``.
+        """Stop counting the lock ``key`` as held by the current thread or task.
 
         Return the lock's lease, and whether the caller has to release it. By default, the latest acquisition is
         removed. At the end of ``with some_lock:``, pass ``block=some_lock`` to remove what that statement acquired.
@@ -340,9 +339,10 @@ class HeldLeases:
         return own.take_out(key, block)
 
     def to_inherit(self) -> list[LeaseHolder]:
-        """Return the records of held locks that a forked child process should inherit.
+        """Return the `LeaseHolder` objects that a forked child process should inherit. Each lists the locks
+        that one thread or task holds.
 
-        These are the current thread's record, and any records that this process inherited from its own parent.
+        The result has the current thread's object, plus any that this process inherited from its own parent.
         """
         return [self._own(), *self._inherited]
 

@@ -69,11 +69,12 @@ async def take(session: Session, rules: RateLimitRules) -> bool:
 
 
 async def _keep(session: Session, permit: ClaimState) -> bool:
-    """Stop renewing a rate limiter's ``permit`` without releasing it. The permit then expires one
-    rate-limit period from now.
+    """Leave ``permit`` held on the server, so that it counts against the rate limit for one more period.
 
-    Return False if it has already expired. That happens if this process was paused, or the server did not answer,
-    for longer than the period.
+    The client stops renewing the permit, and the permit then expires by itself.
+
+    Return False if the permit has already expired. That happens if this process was paused, or the server did not
+    answer, for longer than the period.
     """
     try:
         await leases.detach(session, permit)

@@ -64,8 +64,12 @@ class Session(EngineClient):
     ) -> ClaimState:
         """Create the object that tracks one attempt to acquire a lock. Nothing is sent to the server yet.
 
-        ``turnstile`` identifies the lock. ``payload`` is data to store with the request. ``mailbox`` receives
-        notifications about the request.
+        - ``turnstile`` identifies the lock.
+        - ``weight`` is the number of permits to take, as with a semaphore.
+        - ``renews`` says whether the lease is renewed automatically while the lock is held.
+        - ``max_hold_s`` is the longest time that the lock may be held, in seconds, or None for no limit.
+        - ``payload`` is data to store with the lock request.
+        - ``mailbox`` is a queue for notifications, such as "lock granted".
         """
         # Notifications about this lock request, such as that it was granted, are queued in `mailbox`. By
         # default, a new mailbox is created.

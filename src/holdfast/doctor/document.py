@@ -7,9 +7,10 @@ from .findings import Finding, fine, note, of_nodes, risky, unsafe
 
 
 def judge(facts: EngineFacts) -> list[Finding]:
-    """Check whether a database in which holdfast stores its locks as JSON, such as MySQL, is safely configured.
+    """Check whether the settings of a database such as MySQL are safe for locks, and return the
+    findings for ``holdfast doctor``.
 
-    Return the findings for ``holdfast doctor``.
+    ``facts`` has the settings that were read from the database's servers.
     """
     return of_nodes(facts.nodes, clock, commits, primary)
 

@@ -9,8 +9,8 @@ from .findings import Finding, fine, majority, note, number, of_nodes, risky, un
 MANY_COMMITS, FEW_SYNCS = 8, 4
 """Thresholds for detecting an etcd server that runs with fsync turned off.
 
-A healthy server syncs its log before it commits. The check needs at least ``MANY_COMMITS`` commits to be meaningful. It
-reports fsync as off if there are ``FEW_SYNCS`` or more commits per sync.
+A healthy server syncs its log before it commits. So fsync is reported as off if the server has synced at most once per
+``FEW_SYNCS`` commits. The check starts only after ``MANY_COMMITS`` commits, since fewer would prove nothing.
 """
 
 SLOW_SYNC_S, TOO_SLOW_SYNC_S = 0.01, 0.1

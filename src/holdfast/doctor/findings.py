@@ -71,10 +71,10 @@ def fine(check: str, what: str) -> Finding:
 
 
 def of_nodes(nodes: Iterable[NodeFacts], *checks: Callable[[NodeFacts], Finding | None]) -> list[Finding]:
-    """Run the given check functions on every server in ``nodes``, and return their findings for `holdfast doctor`.
+    """Check every server in ``nodes``, and return the findings for `holdfast doctor`.
 
-    Servers that did not reply are skipped. A finding that applies to several servers is
-    returned once, and lists them all.
+    Each further argument is a function that checks one server, and returns a finding or None. Servers that did not
+    reply are skipped. A finding that applies to several servers is returned once, and lists them all.
     """
     readable = [node for node in nodes if node.says or node.unread]
     found: dict[Finding, list[str]] = {}
@@ -105,11 +105,11 @@ def number(node: NodeFacts, name: str, default: float = 0.0) -> float:
 
 
 def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:
-    """Return a list with one finding about the servers that `holdfast doctor` could not reach. The list is
-    empty if all servers replied.
+    """Report the servers that `holdfast doctor` could not reach. Return a list with one finding, or an empty
+    list if all servers replied.
 
-    The finding is "risky" if at least ``enough`` servers replied, the number needed to acquire a
-    lock. Otherwise it is "unsafe".
+    The keyword argument ``enough`` is how many servers it takes to acquire a lock. If fewer replied, locks cannot work,
+    and the finding is "unsafe". Otherwise it has the milder level "risky".
     """
     away = [node for node in facts.nodes if node.trouble]
     if not away:
@@ -120,7 +120,7 @@ def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:
     if present < enough:
         found, why = unsafe, f"locks need {enough} servers, so no lock can be acquired"
     else:
-        found, why = risky, "locks still work, but can now survive fewer additional server failures"
+        found, why = risky, "locks still work, but there is less margin for further server failures"
     fix = "start the unreachable servers, or remove them from the URL"
     return [replace(found("reachable", what, why, fix), where=tuple(node.where for node in away))]
 

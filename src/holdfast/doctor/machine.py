@@ -204,8 +204,9 @@ def _text(path: str) -> str | None:
 
 
 def judge(machine: Machine) -> list[Finding]:
-    """Return findings on whether this machine's process stalls, system sleep, clocks or CPU
-    throttling put locks at risk.
+    """Check whether this machine is fit for holding locks, and return the findings for `holdfast doctor`.
+
+    The checks look for stalled processes, system sleep, unreliable clocks and CPU throttling.
     """
     return [
         *_pauses(machine.pauses),
@@ -228,8 +229,8 @@ def _pauses(pauses: Pauses) -> list[Finding]:
         return [risky(check, what, why, f"{fix}connect(…, renewer='process')")]
     if pauses.worst_s > LONG_PAUSE_S:
         fix = (
-            "give the machine or container more CPU, or use the suggested ttl_s, which is long enough to "
-            "survive a stall ten times as long"
+            "give the machine or container more CPU, or use the ttl_s that this report suggests, which "
+            "survives ten times the measured stall"
         )
         return [note(check, what, why, fix)]
     return [fine(check, what)]
@@ -260,8 +261,8 @@ def _clock(source: str | None) -> list[Finding]:
         what = f"the kernel uses the slow clock source {source}"
         why = "reading the time takes a microsecond or more, and with some slow clock sources the time can jump"
         fix = (
-            "boot the kernel with clocksource=tsc, or in a virtual machine with the hypervisor's clock source, "
-            "such as kvm-clock"
+            "boot the kernel with clocksource=tsc; if this is a virtual machine, you can also use the "
+            "hypervisor's clock source, such as kvm-clock"
         )
         return [note("clock source", what, why, fix)]
     return [] if source is None else [fine("clock source", f"the kernel uses the clock source {source}")]

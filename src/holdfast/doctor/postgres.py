@@ -18,9 +18,9 @@ Such a short timeout would cancel healthy statements that are just waiting for t
 """
 
 SHORT_IDLE_S = 60.0
-"""PostgreSQL's ``idle_session_timeout`` is reported if it is below this many seconds.
+"""`holdfast doctor` points out a PostgreSQL ``idle_session_timeout`` that is shorter than this many seconds.
 
-It is normal for holdfast's connections to be idle that long. One example is the connection that receives notifications.
+Such a short timeout would close healthy connections, such as the one on which holdfast waits for notifications.
 """
 
 FORGOTTEN_S = 600.0

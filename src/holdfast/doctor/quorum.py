@@ -92,9 +92,9 @@ def persistence(node: NodeFacts) -> Finding:
         if unread
         else "the node does not sync every write to its disk",
         (
-            "locks are still safe: a node that has lost its data grants no locks until all earlier leases have "
-            "expired. But holdfast refuses to store values with Client.cell(). And if a majority of the nodes "
-            "restart together, they forget which locks are held"
+            "locks are still safe if a minority of the nodes restart: such a node grants no locks until all "
+            "earlier leases have expired. If a majority restart together, they forget which locks are held. "
+            "Also, holdfast refuses to store values with Client.cell()"
         ),
         (
             "to store values with Client.cell(), set appendonly yes, appendfsync always and "
@@ -110,8 +110,8 @@ def counts(node: NodeFacts) -> Finding | None:
         "counts",
         "the node was restarted and does not vote on lock requests yet",
         (
-            "the node may have forgotten locks that are still held, so it waits for the longest TTL that any "
-            "client has used. The next lock request starts that wait. Until the wait is over, the node does not "
-            "count towards a majority"
+            "the node may have forgotten locks that are still held, so it does not count towards a majority "
+            "until they have expired. That takes the longest TTL that any client has used, counted from the "
+            "next lock request"
         ),
     )

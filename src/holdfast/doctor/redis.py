@@ -128,12 +128,15 @@ def persistence(node: NodeFacts) -> Finding:
             return unsafe(
                 check,
                 "the server stores nothing on disk (appendonly no, save '')",
-                f"{restart}. All values stored through holdfast are lost",
+                f"{restart}. A restart also loses all values stored through holdfast",
                 fix,
             )
         return unsafe(
             check,
-            f"the server has no append-only file, only snapshots (save '{says.get('save', 'could not be read')}')",
+            (
+                "the server has no append-only file, only snapshots (its 'save' setting: "
+                f"'{says.get('save', 'could not be read')}')"
+            ),
             (
                 "a restart loses all changes since the last snapshot, even confirmed writes to stored values. So "
                 f"{restart}"
@@ -236,9 +239,9 @@ def rights(node: NodeFacts) -> Finding:
             f"the user {node.says['user']} may not run {', '.join(denied.split())} on holdfast's keys",
             "calls that need these commands fail, so locks do not work reliably",
             (
-                "allow the commands in Redis: ACL SETUSER … ~holdfast:* resetchannels &holdfast:* +ping +time "
-                "+scan +eval +evalsha +publish +subscribe +unsubscribe +@connection +@keyspace +@string +@hash "
-                "+@sortedset -@dangerous (put the user's name for …; some setups need more rights, see "
+                "allow the commands in Redis: ACL SETUSER <user> ~holdfast:* resetchannels &holdfast:* +ping "
+                "+time +scan +eval +evalsha +publish +subscribe +unsubscribe +@connection +@keyspace "
+                "+@string +@hash +@sortedset -@dangerous (some setups need more rights, see "
                 "docs/least-privilege.md)"
             ),
         )
@@ -266,7 +269,7 @@ def idle(node: NodeFacts) -> Finding | None:
         return None
     return note(
         "idle",
-        f"the server closes connections that are idle for {after_s:g} s",
+        f"the server closes connections that are idle for {after_s:g} s (Redis's 'timeout' setting)",
         "holdfast then has to connect again, which takes time, but no lease is lost",
         "set timeout 0",
     )

@@ -70,8 +70,9 @@ def replicas(facts: EngineFacts, node: NodeFacts) -> Finding | None:
 
 
 def unread_replicas(node: NodeFacts) -> Finding | None:
-    """Return a finding for `holdfast doctor` if the settings of the Redis replica ``node`` could not
-    be read, and otherwise None.
+    """Check whether `holdfast doctor` could read the settings of the Redis replica ``node``.
+
+    Return None if it could. Otherwise return a `Finding`, an item for the doctor's report.
     """
     if "settings" not in node.unread:
         return None

@@ -1,10 +1,11 @@
-"""Suggests a lease length, based on measured process stalls and round-trip times.
+"""Suggests a lease length, based on measured round-trip times and on how long the client and
+server processes can freeze.
 
-A renewal starts after about a third of a lease. It must finish before the lease ends, less a margin for clock drift.
-The time needed is one stall of the client, one stall of the server, and the renewal's round trips.
+A renewal starts after about a third of a lease. It must finish before the lease ends, less a margin for clock drift. In
+the worst case, a renewal takes one freeze of the client, one freeze of the server, and its own round trips.
 
-The suggestion leaves room for two such attempts, because the first may hang on a dead connection. An attempt gives up
-after half of the time that is left.
+The suggestion allows twice that time, because the first attempt may hang on a dead connection. The client gives up on
+an attempt after half of the lease's remaining time, which leaves the other half for a retry.
 """
 
 from __future__ import annotations

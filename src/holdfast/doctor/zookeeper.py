@@ -8,8 +8,9 @@ from .findings import Finding, fine, majority, note, number, of_nodes, risky, un
 MAX_TICK_MS = 2000
 """The highest ZooKeeper tickTime that is safe for locks, in milliseconds.
 
-The leader may learn up to half a tick late that a client's session is still active. holdfast's sessions outlast their
-leases by enough to cover a delay of one second.
+A session must not expire before the leases that depend on it, so holdfast gives each session one spare second.
+ZooKeeper's servers tell their leader about active sessions only every half tick. With a tick of 2000 ms, that delay
+uses up the whole spare second.
 """
 
 FEW_SYNCS = 10

@@ -27,7 +27,7 @@ CAPABILITIES = Capabilities(
     groups=True,
     survives_restart=False,
     token_survives_failover=True,
-    token_source="the process's clock in µs, or the last fencing token + 1 if that is higher",
+    token_source="each fencing token is the process's clock in µs, or the previous token + 1 if that is higher",
     min_ttl_s=0.01,
     max_value_bytes=1 << 30,
 )

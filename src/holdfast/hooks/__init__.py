@@ -50,9 +50,9 @@ def opentelemetry(
 
     Each wait and each held lease gets a span, and metrics count the events. The global providers are used by default.
 
-    The keyword argument ``label`` is a function that maps a lock's name to a category, such as "invoice:42" to
-    "invoice". The category appears in the metrics as the attribute ``holdfast.name``, so use only a few. Spans always
-    carry the lock's full name.
+    Pass a function as ``label=`` to group locks in the metrics. For example, it could turn the lock name "invoice:42"
+    into "invoice". Its result becomes the attribute ``holdfast.name``, so keep the number of different results small.
+    Spans always carry the lock's full name.
 
     Raises `Misuse` if opentelemetry is not installed.
     """

@@ -52,12 +52,12 @@ class Event(NamedTuple):
 
     ``elapsed_s`` is the time since the attempt began. In the events after ``held``, it is the time since ``held``.
 
-    Each lifecycle has exactly one final event. The exceptions are a process that dies and a forked child,
-    which report no more events.
+    Each lifecycle has exactly one final event, unless the process dies first. A forked child reports no more events for
+    the lifecycles that it inherits.
 
-    With a sticky lock, the process keeps the lease between uses. Each use still has a lifecycle of its own. Uses of the
-    same lease report the same ``token`` and the same ``claim``, which is the lock request on the server. A use that is
-    still waiting for another thread or task of its own process has no request on the server yet.
+    A sticky lock keeps its lease after a release, and reuses it for the next acquisition. Each acquisition still has
+    its own lifecycle, but they all report the same ``token`` and ``claim``. While an acquisition waits for another
+    thread or task of the same process, it has no request on the server yet.
     """
 
     kind: str

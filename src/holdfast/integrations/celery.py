@@ -60,18 +60,21 @@ def locked(
 ) -> Callable[[Callable[P, R]], Callable[P, R | None]]:
     """Decorate the function of a Celery task, so that each run holds the lock ``name``. Put it below ``@app.task``.
 
-    ``{argument}`` in the name is replaced by the value of that argument. ``on_busy`` says what a task
-    does if the lock is taken:
+    ``{argument}`` in the name is replaced by the value of that argument.
 
-    - ``retry`` (the default): Celery runs it again after the task's ``default_retry_delay``, until the lock is free.
-    - ``skip``: it ends with the result None.
-    - ``wait``: it waits in its worker. If ``timeout_s`` is given and passes, it fails with `AcquireTimeout`.
+    A task first waits up to ``timeout_s`` seconds for the lock. ``on_busy`` says what happens
+    if the lock is still taken:
 
-    With ``retry`` and ``skip``, a task first waits up to ``timeout_s`` seconds for the lock. By default it does not
-    wait. With ``retry`` and ``wait``, it also runs again later if the lock server cannot be reached. These repeats do
-    not count towards the task's ``max_retries``.
+    - ``retry`` (the default): Celery runs the task again after its ``default_retry_delay``, until the lock is free.
+    - ``skip``: the task ends with the result None.
+    - ``wait``: the task fails with `AcquireTimeout`.
 
-    Two kinds of call cannot be repeated later. A task that Celery executes eagerly waits for the lock instead. A task
+    Without ``timeout_s``, ``retry`` and ``skip`` do not wait at all, and ``wait`` waits in its worker without a limit.
+
+    With ``retry`` and ``wait``, the task also runs again later if the lock server cannot be reached. No retry by this
+    decorator counts towards the task's ``max_retries``.
+
+    Two kinds of call cannot be retried later. A task that Celery executes eagerly waits for the lock instead. A task
     that you call as a plain function raises the error that prevented locking, such as `AcquireTimeout`.
 
     ``ttl_s`` is the length of the lease, as in `LockOptions`. A task whose lease was lost fails with `LeaseLost`.

@@ -83,9 +83,10 @@ def collect(pipe: IO[bytes], items: int, has_ended: Callable[[], bool]) -> tuple
         return tuple(outputs), tuple(cut), ""
     start = f", beginning with {outputs[0][:100]!r}" if outputs else ""
     problem = (
-        f"it printed {count(printed, 'line')} for {items} items{start}, so the lines cannot be matched to the items"
+        f"the command printed {count(printed, 'line')} for {items} items{start}, so the lines cannot be "
+        "matched to the items"
     )
-    return (), (), f"{problem}; with --batch, --collect needs one line for each item"
+    return (), (), f"{problem}; with --batch, --collect needs one line of output for each item"
 
 
 def _shortened(output: bytes) -> tuple[str, bool]:

@@ -199,7 +199,7 @@ class _Demo:
         self.event("all other workers have finished")
         if spoil:
             self._spoil()
-            self.event("one file's stored digest is made wrong on purpose, which the checks should find")
+            self.event("one stored digest is corrupted on purpose, to show that the checks notice")
         expected = digests(files)
         self.event("all files are hashed once more in one process, to verify the workers' results")
         records = list(completions(self.records))

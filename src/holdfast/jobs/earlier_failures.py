@@ -46,35 +46,37 @@ class EarlierFailures:
 
     @property
     def are_decided(self) -> bool:
-        """Whether the list of previously failed items to skip in this batch job is final.
+        """Whether the batch job knows which of its previously failed items to retry, and which to skip.
 
-        `decide` makes this True. `wait` makes it False again when more input arrives, since the user may be
-        resubmitting a failed item.
+        That depends on the job's input. So it is False while any process is still adding input, and True
+        once `decide` has been called.
         """
         return self._unlisted is not None
 
     def wait(self) -> None:
-        """Make the batch job's previously failed items wait. None is retried or skipped until
-        `decide` has chosen which to skip.
+        """Postpone the choice between retrying and skipping the batch job's previously failed
+        items, until `decide` is called.
 
-        Call this while any process is still adding input. A failed item is retried only if it turns up in that input.
+        Call this while any process is still adding input. A failed item is retried only if the user supplies it again,
+        and that is not known until the input is complete.
         """
         self._unlisted = None
 
     def decide(self, notes: JobNotes, state: JobState) -> None:
-        """Settle which previously failed items of a batch job to skip: those that the user has removed from the input.
+        """Decide to skip the previously failed items that the user has removed from a batch job's
+        input, and to retry the others.
 
-        Call this once all processes have finished adding their input. ``notes`` has the list of removed items, as
-        stored on the server. ``state`` identifies the job's current run. A list from an earlier run is ignored.
+        Call this once all processes have finished adding their input. They save the ids of the removed items on the
+        server, and ``notes`` is that saved data. ``state`` is the job's current state. It is used to ignore ids
+        that an earlier run saved.
         """
         self._unlisted = notes.left_out(state)
 
     def action(self, item: JobItem) -> ItemAction:
-        """Return what to do with a batch job's ``item``: run it now, wait, or leave it out.
+        """Return what to do with a batch job's ``item``: `RUN`, `WAIT` or `LEAVE_OUT`.
 
-        An item that has never failed is run. An item that failed in an earlier run is still stored on the
-        server. It waits until the current run's input has been read. It is then run if the user has supplied it
-        again, and left out otherwise.
+        An item that has never failed gets `RUN`. An item that failed earlier is retried only if the user supplies it
+        again. Such an item gets `WAIT` until the input is complete, and then `RUN` or `LEAVE_OUT`.
         """
         if self._notes is None or not (item.failed or item.id in self._notes.failed):
             return ItemAction.RUN

@@ -108,7 +108,8 @@ class JobCheck:
             if not self._is_idle():
                 return True
             if self._summary.status != "nothing to do":
-                # Another process added items to the job, and they have all been run already. So stop waiting.
+                # The items that this process was waiting for have arrived, but other processes have already run them
+                # all. There is nothing left to wait for.
                 break
         return False
 
@@ -121,11 +122,12 @@ class JobCheck:
         summarize(summary, self._records, state, counters, self._given.has if self._given else None)
         if self._settings.again and not self._given:
             summary.why = (
-                "nothing was run or deleted: --again replaces the job's old results, and needs input items to do so"
+                "nothing was run or deleted: --again needs input items; supply the items to run the job "
+                "again from scratch"
             )
         elif counters.items:
             is_another = self._records.notes(state).has_other_command(self._command.digest)
             by_whom = ", by another CMD" if is_another else ""
             done = count(counters.done, "item was", "items were")
             failed = f", and {summary.failed} failed" if summary.failed else ""
-            summary.why = f"nothing was run: {done} done before{by_whom}{failed}; use --again to rerun the whole job"
+            summary.why = f"nothing was run: {done} already done{by_whom}{failed}; use --again to rerun the whole job"

@@ -1,7 +1,7 @@
 """Defines `JobNotes`, extra data that a batch job stores on the server next to its main state.
 
-The notes record the job's command and its failed items. They also say which of those items not to retry, because the
-user has removed them from the input.
+The notes record the job's command and its failed items. A user may remove a failed item from the input and run the job
+again. The notes list such items too, so that they are not retried.
 
 Older versions of holdfast neither read nor change the notes.
 """
@@ -15,14 +15,14 @@ from typing import NamedTuple
 from .state import JobState
 
 MOST_IDS = 2000
-"""The most ids of failed items that a batch job stores in each of `JobNotes.failed` and `JobNotes.unlisted`."""
+"""The maximum length of each list of item ids in `JobNotes`: the items that failed, and the items to skip."""
 
 
 class JobNotes(NamedTuple):
-    """Extra data stored beside a batch job's state: a digest of the command line that the job was started with, and
-    the items that have failed.
+    """Extra data stored beside a batch job's state: a hash of the job's command line, and the items that have failed.
 
-    The data is discarded when a finished job is run again from scratch. ``generation`` counts these restarts.
+    A user can rerun a finished job from scratch. Each such rerun gets a new number, the field ``generation``. Data with
+    an older number is discarded.
     """
 
     generation: int
@@ -35,12 +35,13 @@ class JobNotes(NamedTuple):
     whole job stop are listed.
     """
     session: int = 0
-    """The number of the job run that wrote the list of items to skip, the field ``unlisted``.
-    Other runs ignore that list.
+    """Which run of the batch job chose the failed items to skip. Runs are numbered, and each run ignores
+    the choices of the others.
     """
     unlisted: tuple[str, ...] | None = None
     """The ids of previously failed items to skip, because the user did not supply them again in this run of the job.
-    None means that no process has checked its input for them yet.
+
+    None means that this has not been worked out yet. An empty tuple means that nothing is skipped.
     """
 
     @staticmethod
@@ -84,21 +85,21 @@ class JobNotes(NamedTuple):
         return frozenset(self.unlisted or ()) if self.session == state.session else frozenset()
 
     def with_failures(self, codes: Mapping[str, int]) -> JobNotes:
-        """Return a copy of these batch job notes with more failed items added.
+        """Return a copy of this record of a batch job's failures, with more failed items added.
 
         ``codes`` maps each item's id to the exit code of its command. Pass only failures that made the job stop.
         """
         return self._replace(failed=dict(list({**self.failed, **codes}.items())[-MOST_IDS:]))
 
     def compared(self, session: int, dead: Iterable[str], is_wanted: Callable[[str], bool]) -> JobNotes:
-        """Return a copy of these batch job notes with an updated list of the failed items to
-        skip (the field ``unlisted``).
+        """Work out which of a batch job's failed items to skip. Return a copy of this object with their ids
+        in the field ``unlisted``.
 
-        The list starts with all failed items: those in ``self.failed``, and the ids in ``dead``, the job's dead-letter
-        list. Each process of the job then calls this in turn on the stored notes. It crosses off the items that it
-        wants to retry, for which ``is_wanted(id)`` is true. What remains is skipped.
+        An item is skipped only if no process wants to retry it. So each process calls this once, and saves the result
+        for the next. If ``is_wanted(id)`` is true for an item, the call takes that item off the list.
 
-        ``session`` is the number of the job's current run. A new number starts a new list.
+        ``session`` is the number of the job's current run. The first call of a run starts with a list of all failed
+        items. These are the items that stopped the job, plus ``dead``, the ids in its dead-letter list.
         """
         if self.session == session and self.unlisted is not None:
             candidates = self.unlisted

@@ -150,13 +150,14 @@ class OwnedPartition:
     # The following methods send requests to the engine.
 
     def load(self, state: JobState) -> list[JobItem]:
-        """Fetch the next block of this partition's job items from the server, and return those
-        that still have to be run.
+        """Fetch more items of a batch job from the server, and return those that still have to be run.
 
-        ``state`` is the batch job's shared state. It says, for example, whether the user has
+        A job's items are split into partitions, and each partition is stored in blocks. Each call reads the next
+        block of this partition. ``state`` is the job's shared state. It says, for example, whether the user has
         asked to retry failed items.
 
-        The first call that finds items also makes the server refuse results from the partition's earlier owners.
+        Before it returns any items, this method fences off the partition's earlier owners: the server refuses
+        their results from then on.
 
         Raises `StaleToken` or `LeaseLost` if this process no longer owns the partition, and `Unavailable` if
         the server cannot be reached.
@@ -204,14 +205,14 @@ class OwnedPartition:
         return [one._replace(failed="!" + one.id in failures) for one in left if one.id not in dead]
 
     def record(self, done: Sequence[JobItem], outcome: CommandOutcome, tries: int) -> Iterator[int]:
-        """Mark the batch job's items in ``done`` as succeeded on the server.
+        """Save on the server that some items of a batch job have succeeded. ``done`` lists those items.
 
-        The items were all passed to a single run of the job's command. ``outcome`` is the result of that run, and may
-        have an output for each item. ``tries`` is the number of attempts, the same for all items. An item that is
-        already saved as done keeps its earlier result.
+        They were all passed to a single run of the job's command. ``outcome`` is the result of that run, and may have
+        an output for each item. ``tries`` is the number of attempts, the same for all items. An item that is already
+        saved as done keeps its earlier result.
 
-        The items are written in batches. The size of each batch is yielded once it is written. Raises `StaleToken` or
-        `LeaseLost` if this process no longer owns their partition.
+        Saving may take several writes. After each write, yield the number of items in it. Raises `StaleToken` or
+        `LeaseLost` if this process no longer owns this part of the job.
         """
         changes: list[Change] = []
         for number, one in enumerate(done):
@@ -292,9 +293,9 @@ class OwnedPartition:
                 self._reopen()
 
     def _reopen(self) -> None:
-        """Regain write access to the stored results of this batch job partition, after a write got no answer.
+        """Open the stored results of this part of a batch job again, so that a write that got no answer can be retried.
 
-        Retry until the server answers. Raises `LeaseLost` if this process's lease on the partition expires first.
+        Keep trying until the server answers. Raises `LeaseLost` if this process's lease on the partition expires first.
         """
         assert self._cell is not None
         while not self.lost:

@@ -168,8 +168,9 @@ class OwnedPartitions:
     def _find_task(self, count: int, room: int, now: float) -> WorkerTask | None:
         """Return a task that a worker thread of a batch job can start at the time ``now``, or None.
 
-        Prefer a task that runs items to one that fetches more from the server. A task runs at most ``count`` items,
-        limited to ``room`` bytes of command line.
+        A task either runs the job's command on some items, or fetches more items from the server. Running
+        the command has priority. One command gets at most ``count`` items, and they must fit into ``room``
+        bytes on its command line.
         """
         task: WorkerTask | None = None
         idle: list[int] = []

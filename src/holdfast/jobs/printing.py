@@ -18,8 +18,8 @@ from .items import JobItem
 from .job_input import JobInput
 
 MOST_LATE = 20
-"""The most finished commands whose output is still captured, in case their background processes print more. Beyond this
-limit, the oldest capture is printed and closed.
+"""A finished command may leave background processes that still print, so its output stays open. This is the maximum
+number of such outputs. Beyond it, the oldest one is printed and closed.
 """
 
 FILES_PER_WORKER, FILES = 12, 200
@@ -143,7 +143,7 @@ class OrderedPrinter(OutputPrinter):
             self._starts.extend([0] * missing)
             self._sizes.extend([-1] * missing)
         if not self._given:
-            self._print(start, size)  # all items came from other processes, so there is no order to keep
+            self._print(start, size)  # this process was given no input, so it has no order to follow
             return
         if position is None or self._sizes[position] >= 0:
             # This output has no place in the input order, so keep it to print at the end. Either the item came from

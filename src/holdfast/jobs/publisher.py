@@ -67,8 +67,8 @@ class InputPublisher:
     def run(self, announced: contextlib.ExitStack) -> None:
         """Upload all of this process's input items for the batch job to the server, retrying after interruptions.
 
-        The job's other processes expect more items for as long as the `ExitStack` ``announced`` is open. This method
-        closes the stack when the upload ends.
+        ``announced`` is an `ExitStack` that holds a lease. The job's other processes see that lease, and know that more
+        items are coming. This method releases the lease when the upload ends.
         """
         partitions = self._partitions
         with announced:
@@ -99,7 +99,8 @@ class InputPublisher:
             self._repeat(lambda: publisher.publish(self._partitions.state, self._may_go_on, self._partitions.reload))
 
     def _compare_failures(self) -> None:
-        """Compare the batch job's previously failed items with this process's input, and save the result on the server.
+        """Check which of the batch job's previously failed items are missing from this process's input, and
+        record that on the server.
 
         The job skips a failed item, instead of retrying it, if the user has removed it from the input.
         """

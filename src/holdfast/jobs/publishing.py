@@ -175,7 +175,8 @@ def _missing(
 ) -> Iterator[list[JobItem]]:
     """Yield lists of the items that still have to be uploaded to one ``partition`` of a batch job.
 
-    ``given`` is this process's input. ``published`` summarizes what the server already has in that partition.
+    ``given`` holds the items that the user supplied to this process. ``published`` says how much the server already has
+    in that partition. The job's ``records`` and ``state`` are used to read those stored items.
     """
     numbers = range(1, published.blocks + 1)
     known = (bytes.fromhex(one.id) for n in numbers for one in read_block(records, state, partition, n)[1])

@@ -81,14 +81,14 @@ class JobRecords:
     ) -> tuple[JobState, Share]:
         """Join the batch job as a worker process, and create the job if it does not exist.
 
-        The workers divide the job's items among themselves in partitions. ``partitions`` is how many there should be.
-        Raises `Misuse` if the job exists with a different number.
+        The job's items are split into partitions, and each worker takes some of them. ``partitions`` is how many there
+        should be. Raises `Misuse` if the job exists with a different number.
 
         The callback ``join(state)`` must add this process to the group of workers. This method returns the job's state
         and the callback's result.
 
-        ``again=True`` starts a finished job over, if it has no workers. ``command`` is a hash of the command that this
-        process runs. It is stored if this call starts the job.
+        Pass ``again=True`` to start a finished job over, if it has no workers. Pass a hash of this process's command as
+        ``command=``. It is stored if this call starts the job.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
@@ -131,8 +131,8 @@ class JobRecords:
     def stop(self, session: int, why: str) -> None:
         """Tell all processes that are working on the batch job to stop, and store the reason ``why``.
 
-        ``session`` is the number of the run to stop. A new run begins when a process joins a job that is stopped or has
-        no workers. If a newer run has already begun, this call does nothing.
+        Each run of the job has a number, and ``session`` says which run to stop. If a newer run has already
+        begun, this call does nothing.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
@@ -142,10 +142,11 @@ class JobRecords:
                     opened.put(replace(state, stop=why).dump())
 
     def notes(self, state: JobState) -> JobNotes:
-        """Read a batch job's notes from the server. They hold a hash of the job's command, and list the failed
+        """Read a batch job's `JobNotes` from the server: a hash of the job's command, and the failed
         items that made the job stop.
 
-        ``state`` is the job's current state. Notes from before the job was last restarted from scratch are ignored.
+        The result is empty if the job was restarted from scratch after they were saved. The job's current
+        ``state`` is needed to detect that.
         """
         return JobNotes.load(self._job_cell().read([NOTES]).entries.get(NOTES), state)
 

@@ -68,8 +68,8 @@ hard to tell what is quoted.
 SAFE_COMPARISON = re.compile(rf"""\)"?\s+{COMPARISON}\s+\d+\b""")
 """A pattern for a shell test that compares a command's output with a literal number, as in ``$(wc -l < file) -gt 5``.
 
-Numeric comparisons can evaluate an operand as code, so they normally count as a risk of shell injection. This form is
-exempt, because the input item is not itself an operand.
+A shell may evaluate the operands of a numeric comparison as code. A batch job therefore treats such comparisons as a
+risk when it puts untrusted input into a script. This form is exempt, because that input is not itself an operand.
 """
 
 CASE = re.compile(r"\bcase\b")

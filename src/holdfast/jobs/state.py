@@ -33,8 +33,10 @@ class JobState:
     retrials: int = 0
     """How many times the user has asked to retry the job's permanently failed items."""
     old: tuple[int, int] | None = None
-    """Identifies old data that still has to be deleted after the job was rerun from scratch, or None. It is the pair
-    (``generation``, ``partitions``) from before the rerun.
+    """Says which old data still has to be deleted after the job was rerun from scratch, or None.
+
+    The data of each rerun is stored under its own number. The pair has the old data's number, and how many
+    partitions it was split into.
     """
 
     @staticmethod
@@ -61,17 +63,19 @@ class PartitionCounters(NamedTuple):
     failed: int = 0
     """How many items are dead letters: they have failed for good."""
     retrial: int = 0
-    """The value of `JobState.retrials` when ``failed`` was counted. If the two differ, the user has since asked to
-    retry the failed items, and ``failed`` is out of date.
+    """How many times the user had asked to retry failed items when the counter ``failed`` was last updated. If the user
+    has asked again since, that counter is out of date.
     """
     owner: str = ""
     """The id of the process that works on the partition. It is empty after an orderly release."""
     finished_blocks: int = 0
-    """The partition's items are stored in blocks. All items in blocks 1 to this number,
-    inclusive, are completed or failed.
+    """How many blocks of items are finished, counting from the first block without gaps. A block is finished when all
+    its items have succeeded or failed.
     """
     begun_blocks: int = 0
-    """The number of the last block of items on which work has begun. No item in a later block has a result yet."""
+    """How far work has got. Items are stored in blocks 1, 2, 3 and so on. This is the highest block on which work has
+    begun, so no item in a later block has a result yet.
+    """
 
     @staticmethod
     def load(data: bytes | None) -> PartitionCounters:
@@ -87,8 +91,8 @@ class PartitionCounters(NamedTuple):
     def dead(self, retrials: int) -> int:
         """Return how many items in this partition of a batch job have been given up as failed (dead letters).
 
-        ``retrials`` is how many times the user has asked to retry all such items. If it has risen since the failures
-        were counted, the items get another chance, and the result is 0.
+        The user can ask to retry all such items, and ``retrials`` is the job's current count of those requests. The
+        result is 0 if there is a new request that this partition has not handled yet.
         """
         return self.failed if self.retrial == retrials else 0
 
@@ -105,7 +109,8 @@ class PublishedInput(NamedTuple):
 
     @staticmethod
     def load(data: bytes | None) -> PublishedInput:
-        """Decode the JSON that holds the item count, hash and block count of one partition of a batch job.
+        """Decode a `PublishedInput` from JSON. It summarizes the items that were uploaded to
+        one partition of a batch job.
 
         If ``data`` is None or empty, the result describes a partition without items.
         """

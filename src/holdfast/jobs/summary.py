@@ -24,9 +24,9 @@ def summarize(
     ``records`` gives access to the job's data on the server. ``state`` and ``counters`` are the job's
     latest state and item counts.
 
-    A user may rerun a job and leave a failed item out of the input. That item then no longer counts as a failure.
-    ``is_given(id)`` returns whether an item is still in the input. If ``is_given`` is None, the list of removed
-    items is read from the server.
+    A failed item no longer counts as a failure if the user has rerun the job without it. The optional
+    callback ``is_given(id)`` returns whether an item is still in the input. By default, that
+    information is read from the server.
     """
     summary.items = counters.items
     summary.dead = counters.failed

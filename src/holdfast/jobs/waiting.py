@@ -26,8 +26,9 @@ the server already has it.
 """
 
 FAST_ITEMS, FAST_S = 10_000, 30.0
-"""Limits for reading a batch job's input before uploading it. If `FAST_ITEMS` items arrive within `READ_S` seconds, the
-input is probably a file. The process then waits up to `FAST_S` seconds to read all of it first.
+"""A batch job prefers to read its whole input before it uploads any of it. It normally waits only briefly for the
+input to end. If `FAST_ITEMS` items arrive in that time, the input is probably a file. The job then keeps reading
+for up to `FAST_S` seconds.
 """
 
 SILENT_S = 5.0
@@ -38,14 +39,16 @@ POLL_MAX_S = 1.0
 
 
 def wait_for_input(given: JobInput, is_interrupted: Callable[[], bool], tell: Callable[[str], None]) -> None:
-    """Block until a batch job's input has delivered its first items, or has ended. A background thread reads
+    """Wait for the first item of a batch job's input, and then briefly for the rest. A background thread reads
     that input into ``given``.
 
-    Then wait up to `READ_S` seconds for the rest. With the complete input, the caller can check in one step whether it
-    was already uploaded. If items arrive very fast, as from a file, wait up to about `FAST_S` seconds instead.
+    It pays to have the whole input: the caller can then check in one step whether the server already has those items.
 
-    Return early if ``is_interrupted()`` is true. If the first item takes long to arrive, call ``tell``
-    with a message for the user.
+    The wait for the rest normally lasts at most `READ_S` seconds. While items keep arriving very fast, as from a file,
+    it is extended to about `FAST_S` seconds.
+
+    Return early if the input ends, or if ``is_interrupted()`` is true. If the first item takes long to arrive, call
+    ``tell`` with a message for the user.
     """
     silent_until = monotonic() + SILENT_S
     while not is_interrupted() and not given.wait_for_items(0.2):

@@ -34,7 +34,7 @@ WAIT_S = 0.5
 whether to retry or skip it.
 """
 
-LEFT_OUT = "left out, since this item failed before and is no longer in the input"
+LEFT_OUT = "left out of this run, since this item failed before and is no longer in the input"
 
 
 class ItemRunner:
@@ -132,11 +132,12 @@ class ItemRunner:
                 self._fail(part, one, tries + 1, outcome)
 
     def _is_wanted(self, part: OwnedPartition, item: JobItem, tries: int) -> bool:
-        """Return whether a batch job's command should be run for ``item`` now.
+        """Return True if a batch job's command should be run for ``item`` now. Otherwise dispose of
+        the item, and return False.
 
-        The result can be False only for an item that failed in an earlier run. If the job's input is still
-        being read, this method requeues the item. If the user has removed the item from the input, this method
-        records it as failed again.
+        A new item is always run. An item that failed in an earlier run is run only if the user has supplied
+        it again. While that is still unknown, the item is requeued. If the user has not supplied it, the
+        item is recorded as failed.
 
         ``part`` is the item's partition, and ``tries`` counts the attempts to run the item.
         """

@@ -14,8 +14,9 @@ field ``key`` is the lock's name, and ``id`` is unique to the acquisition.
 token, if any, and ``until`` is when the lease ends. ``claim`` is the server's id for the request. If a test evicts a
 request, it records the same id.
 * ``kept``: the lease was renewed, and ``until`` is its new end.
-* ``lost``: the process no longer has the lock. ``why`` is "released" (written before the release is called), "told"
-(written when the holder learns of the loss) or "deadline" (the event's time is the end of the lease).
+* ``lost``: the process no longer has the lock, for any reason, including a normal release. ``why`` is "released"
+(written before the release is called), "told" (written when the holder learns of the loss) or "deadline" (the event's
+time is the end of the lease).
 * ``left``: the server has confirmed the release.
 
 A process really holds the lock from its ``own`` event to its ``lost`` event, and perhaps a little longer. If these
@@ -31,8 +32,9 @@ also counts as unknown if its process died before recording an outcome.
 
 The remaining events describe the test itself:
 
-* ``start``: the test's settings. ``capacity`` is the number of permits if that is not 1, either for all locks or for
-each one. ``stepwise`` is set if the backend cannot change a stored value's writer atomically; see `checkers.stepwise`.
+* ``start``: the test's settings. ``capacity`` is the number of permits, 1 by default. It can be one number for all
+locks, or a mapping from lock names to numbers. ``stepwise`` is set if the backend passes on the right to write in two
+steps: it first blocks the old lock holder, and then admits the new one. See `checkers.stepwise`.
 * ``killed``, ``paused``, ``resumed``: the test did this to the process ``who``. For a kill, ``at`` is just before the
 signal was sent, and ``until`` is when the process was seen to be dead.
 * ``fault``, ``healed``: an injected fault began or ended. ``kind`` names the fault, and ``of`` its target.
@@ -101,8 +103,8 @@ OPTIONAL: dict[str, tuple[type, ...]] = {
 """
 
 FINALS: dict[Any, tuple[type, ...]] = {"claims": (list,), "set": (list,), "counter": (int,)}
-"""The allowed Python types for the final state that a test records at its end. The key says what was read: a lock's
-queue ("claims"), a set or a counter. It matches the field ``of`` in the event of kind ``final``.
+"""The allowed Python types for each kind of final state that a test records at its end. The kinds are a lock's queue
+("claims"), a set and a counter.
 """
 
 OUTCOMES = ("done", "refused", "failed", "unknown")
@@ -297,8 +299,8 @@ def check(event: Event) -> None:
         types = FINALS.get(event.get("of"), ANY)
         if types is not ANY and type(event["value"]) not in types:
             raise ValueError(
-                f"the test's history has an invalid final state for the {event['of']}: the event's 'value' "
-                f"must be {_names(types)}, not {event['value']!r}"
+                f"the test's history has an invalid 'final' event with of={event['of']}: its 'value' must be "
+                f"{_names(types)}, not {event['value']!r}"
             )
 
 

@@ -97,11 +97,10 @@ def every(connection: ProxiedConnection) -> bool:
 
 
 def existing(connection: ProxiedConnection) -> bool:
-    """Return True for any connection. Pass this filter to `TcpProxy` to inject a fault only into the
-    connections that are open now.
+    """Match all connections that are open now. Pass this filter to `TcpProxy` to choose which connections get a fault.
 
-    To block future connections too, pass the filter `every` instead. That filter also returns True, but
-    `TcpProxy.silence` treats it as a special case.
+    Future connections are not affected. To block those too, pass the filter `every` to `TcpProxy.silence`, which
+    treats that filter specially.
     """
     return True
 

@@ -74,7 +74,7 @@ class LeaderCommand:
     def reap_ended(self, *but: int) -> None:
         """Reap the exited processes that the supervised command left behind, so that they do not remain as zombies.
 
-        ``*but`` lists process ids to skip, because other code waits for those processes.
+        Pass the ids of any processes that other code waits for. They are skipped.
         """
         if self.signals.has_child_ended():
             reap({*but, *self._not_ours})

@@ -31,8 +31,8 @@ jitter is applied afterwards.
 """
 
 DOUBLINGS = 10
-"""The highest exponent in the exponential backoff between restarts. It only keeps the power of two small: the delay has
-already reached `LONGEST_DELAY_S` by then.
+"""The maximum number of times that the delay between restarts is doubled. This limit only avoids computing huge
+numbers. The delay itself stops growing earlier, at `LONGEST_DELAY_S`.
 """
 
 
@@ -172,9 +172,8 @@ class LeaderRunner:
 
     def _give_up(self, term: LeadershipTerm, *, silently: bool) -> None:
         lost = term.is_lost
-        # A crashed leader's command may still be running, so its successor waits before starting the command. If
-        # this process resigns during that wait, it does so `silently`. The next leader then sees what looks like
-        # another crash, and also waits.
+        # With `silently`, the resignation is not recorded, and looks like a crash. The next leader then waits before it
+        # starts its command. That is needed if the command of an earlier, crashed leader may still be running.
         term.resign(silently=silently)
         self._tell(f"lost the lead of {self._name}" if lost else f"resigned from {self._name}")
 
@@ -191,7 +190,7 @@ class LeaderRunner:
         become the leader in that time.
         """
         if duration_s:
-            self._tell(f"leaving the leader election for now; standing by again in {duration_s:g} s")
+            self._tell(f"leaving the leader election for now; rejoining it in {duration_s:g} s")
             self._manager.tell(status=f"sitting out for {duration_s:g} s")
             self._pause(duration_s)
         self._signals.raise_if_stopped()
@@ -216,8 +215,8 @@ class LeaderRunner:
             count = self._count_failure()
             if count > self._policy.restarts:
                 self._tell(
-                    f"{ended.why}, {count} times in {self._policy.window_s:g} s: the command has failed too "
-                    "often, so this process gives up the leadership"
+                    f"giving up the leadership, because the command has failed {count} times in "
+                    f"{self._policy.window_s:g} s; the last failure was: {ended.why}"
                 )
                 return None
             delay_s = min(LONGEST_DELAY_S, FIRST_DELAY_S * 2 ** min(count - 1, DOUBLINGS)) * (0.5 + random.random())

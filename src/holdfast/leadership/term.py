@@ -104,17 +104,18 @@ class LeadershipTerm:
 
         The election also keeps a log of how each new leader started up. ``step`` is a line to add to that log.
 
-        Pass ``serves=True`` with the last step of the start-up. Later calls still publish ``state``, but log nothing.
+        Pass ``serves=True`` once the leader is up and serving. That ends the start-up, so the ``step``
+        of later calls is ignored.
         """
         self._leadership.note("" if self._serves else step, state=state)
         self._serves = self._serves or serves
         self._noted.set()
 
     def resign(self, *, silently: bool) -> None:
-        """Give up the leadership, so that the next candidate leads at once.
+        """Give up the leadership, so that the next candidate is elected without waiting for the lease to expire.
 
-        Normally the resignation is recorded on the server. With ``silently=True`` it is not, and looks like a crash.
-        The next leader may then wait ``hold_off_s`` seconds before it starts the user's program.
+        Normally the resignation is recorded on the server. Pass ``silently=True`` to omit that record, so that it looks
+        like a crash. After a crash, the new leader may delay the start of the user's program by ``hold_off_s`` seconds.
         """
         self._closing = True
         self._noted.set()

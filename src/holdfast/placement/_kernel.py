@@ -215,8 +215,7 @@ class Lookup:
     def _slots(self, table: Table, keys: Iterable[Key]) -> Iterator[int]:
         if isinstance(keys, str | bytes):
             raise Misuse(
-                "locate() takes many keys, such as a list, not a single string; to look up one key, use "
-                f"get_node({keys!r})"
+                f"locate() takes a collection of keys, not a single string; to look up one key, use get_node({keys!r})"
             )
         if table.finder is None:
             raise self._refuse_empty()

@@ -9,9 +9,14 @@ use right after that removal. This repeats until the key reaches a bucket with a
 
 So the order of removals is part of the state. A new node takes the bucket that was removed last.
 
-The first bucket is ``mix(hash) % capacity``. Suppose that bucket b is removed, and that its removal left n buckets in
-use. The key then goes to position ``mix(hash + (b + 1) * 0x9E3779B97F4A7C15) % n`` in the list of those n buckets. As
-in the paper, that list starts in numerical order, and each removed bucket is replaced by the list's last entry.
+As in the paper, the buckets in use form a list that starts in numerical order. When a bucket is removed, the list's
+last entry takes its place. For example, removing bucket 1 from [0, 1, 2, 3] leaves [0, 3, 2].
+
+These are the exact formulas. ``mix`` is the bit-mixing function of SplitMix64, and ``remaining`` is the list as it was
+right after bucket b was removed:
+
+    first bucket          mix(hash) % capacity
+    if b is removed       remaining[mix(hash + (b + 1) * 0x9E3779B97F4A7C15) % len(remaining)]
 """
 
 from __future__ import annotations
@@ -154,7 +159,7 @@ class Anchor(Placement):
         if not all(map(is_whole, gone)) or sorted(gone) != empty:
             raise Misuse(
                 f"the saved AnchorHash state is not valid: 'removed' is {shown(removed)}, but must list the "
-                f"indexes of the removed nodes ({empty}) in the order of their removal"
+                f"indexes of the removed nodes in the order of their removal; those indexes are {empty}"
             )
         super()._restore(names, nodes)
         if gone and nodes:
@@ -172,9 +177,9 @@ class Anchor(Placement):
 
     @staticmethod
     def _used(gone: list[int], size: int) -> int:
-        # Return the shortest length to which a list of `size` nodes can be cut without moving any key. `gone` has the
-        # indexes of the removed nodes, in order of removal. If the first removals were from the end of the list, it is
-        # as if those nodes had never been added. For example, `_used([4, 3, 0], 5)` is 3.
+        # Return how many of the `size` slots for nodes need to be kept. `gone` lists the removed slots, in order of
+        # removal. If the earliest removals each took the last slot, it is as if those slots had never been used. For
+        # example, `_used([4, 3, 0], 5)` drops slots 4 and 3, and returns 3.
         for slot in gone:
             if slot != size - 1:
                 break

@@ -52,8 +52,9 @@ class BoundedLoads:
         self._table: Table | None = None
         # Maps each node to its load limit, as a fraction of the total number of keys.
         self._bounds: dict[str, Fraction] = {}
-        # Each node may hold only a fraction of all keys. So when keys are removed from some nodes, another node can end
-        # up with too large a fraction. That cannot happen while the total number of keys is above this threshold.
+        # A node's limit is a share of all keys, so it falls when keys are removed. For example, a node with 10 keys and
+        # a limit of 50 % is overloaded once the total is down to 18. This is the highest total at which any node may be
+        # overloaded. Above it, no check is needed.
         self._overload_threshold = -1
 
     @property
@@ -193,8 +194,8 @@ class BoundedLoads:
         table = placement._table  # pyright: ignore[reportPrivateUsage]
         if table is not self._table:
             self._table, self._bounds = table, self._bounds_of(placement)
-            # The nodes have changed, so any of them may now have too many keys. Set the threshold to its maximum, which
-            # forces a check for overloaded nodes.
+            # The nodes have changed, so any of them may now have too many keys. The check for that runs only if the
+            # number of keys is at most this threshold. The maximum value makes sure that it runs.
             self._overload_threshold = sys.maxsize
         return placement
 

@@ -95,9 +95,7 @@ def checked_exclude(exclude: Iterable[str]) -> frozenset[str]:
     Raises `Misuse` if it is not a collection of strings.
     """
     if isinstance(exclude, str | bytes):
-        raise Misuse(
-            f"exclude must be a set of names, not one name: to put the name in a set, write {{{shown(exclude)}}}"
-        )
+        raise Misuse(f"exclude must be a set of names, not one name: write exclude={{{shown(exclude)}}}")
     names: list[object] = list(exclude)
     for name in names:
         if not isinstance(name, str):

@@ -62,6 +62,6 @@ def loser(step: Step) -> str:
     """Return the name of the node that gives up data in ``step``, one step of a plan for moving
     data after a change of nodes.
     """
-    # With replicas, data may be copied from one node but deleted from another. The node that deletes it is `step.drop`.
-    # If no node deletes it, fall back to the source of the copy.
+    # The node that gives up the data is the one that deletes its copy, `step.drop`. With replicas, that need not be the
+    # node from which the data is copied. If no copy is deleted, name the source instead.
     return step.source if step.drop is None else step.drop

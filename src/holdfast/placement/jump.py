@@ -38,7 +38,8 @@ def jump(value: int, buckets: int) -> int:
 
 
 def walk(key_hash: int, slots: int) -> Iterator[int]:
-    """Rank the nodes for a key, and yield their indexes, best first. ``slots`` is the number of indexes to rank.
+    """Yield the numbers 0 to ``slots`` - 1, each of which stands for a node, in a key's order of preference.
+    ``key_hash`` is the key's hash.
 
     The first node stores the key. The following nodes store its replicas.
     """
@@ -91,8 +92,8 @@ class Jump(Placement):
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:
         if None in names:
             raise Misuse(
-                "the Jump class can't have empty slots (removed nodes) in its list of nodes, since only its "
-                "last node can be removed: to remove other nodes, use the Choose class"
+                "Jump() can't have empty slots in its list of nodes: only its last node can be removed; to "
+                "remove other nodes, use Choose() instead"
             )
         return JumpFinder(len(names))
 

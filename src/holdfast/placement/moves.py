@@ -53,8 +53,8 @@ def check_pair(before: PlacementView, after: PlacementView, replicas: int) -> No
     for placement, when in ((before, "before"), (after, "after")):
         if not len(placement):
             raise Misuse(
-                f"cannot plan the data migration: there are no nodes {when} the change, but the old and the "
-                "new list of nodes each need at least one"
+                f"cannot plan the data migration: there are no nodes {when} the change; at least one node is "
+                "needed both before and after"
             )
     most = max(len(before), len(after))
     if not is_whole(replicas) or not 1 <= replicas <= most:
@@ -72,10 +72,10 @@ def _rules(placement: PlacementView) -> dict[str, object]:
 def key_moves(
     before: PlacementView, after: PlacementView, keys: Iterable[AnyKey], replicas: int = 1
 ) -> Iterator[tuple[int, list[tuple[AnyKey, Move]]]]:
-    """Find which of ``keys`` must be copied to other nodes when the hash ring ``after`` replaces ``before``.
-    Similar algorithms work too.
+    """Find which of ``keys`` must be copied to other nodes when ``after`` replaces ``before``.
 
-    ``replicas`` is the number of nodes that store each key.
+    ``before`` and ``after`` each assign keys to nodes, for example with a hash ring. ``replicas`` is the number of
+    nodes that store each key.
 
     The keys are checked in batches. For each batch, yield the batch's size and a list of ``(key, move)`` pairs. Each
     `Move` says from which node to which node the key is copied.

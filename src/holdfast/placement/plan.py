@@ -46,8 +46,10 @@ class Step:
 
     @property
     def size(self) -> int:
-        """The size of this step of a data migration: how many keys it copies, or how many
-        hash values its range covers.
+        """The size of this step of a data migration.
+
+        A step copies either a list of keys or a range of hashes. Its size is the number of keys in the list,
+        or the length of the range.
         """
         raise NotImplementedError
 
@@ -165,7 +167,8 @@ class Plan:
     def place(self, key: Key) -> int:
         """Return the hash of ``key``, which is its position on the hash ring.
 
-        This migration plan copies data by ranges of hashes. The result tells which range the key is in.
+        The steps of a data migration copy ranges of hashes. Compare the result with a step's range to see
+        whether that step moves the key.
         """
         hasher = hasher_of(self.hash)
         return hash_key(key) if hasher is None else hasher(key_bytes(key))
@@ -276,11 +279,12 @@ class Plan:
 
 
 def make_plan(before: PlacementView, after: PlacementView, keys: Iterable[Key] | None, replicas: int) -> Plan:
-    """Return a plan for moving data between servers when the hash ring ``after`` replaces ``before``.
-    Similar algorithms work too.
+    """Return a plan for moving data between servers when ``after`` replaces ``before``.
 
-    ``keys`` are the keys to plan for. If it is None, the plan covers ranges of hashes instead. ``replicas`` is the
-    number of servers that store each key.
+    ``before`` and ``after`` each assign keys to servers, for example with a hash ring. ``replicas`` is the number of
+    servers that store each key.
+
+    ``keys`` are the keys to plan for. If it is None, the plan covers ranges of hashes instead.
     """
     # Neither placement may be changed during this call.
     check_pair(before, after, replicas)

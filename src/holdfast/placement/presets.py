@@ -164,7 +164,9 @@ class EnvoyRing(_Circle):
 
     def _hasher_of(self, hash: str) -> Hasher | None:
         if hash != DEFAULT_HASH:
-            raise Misuse(f"the hash function (hash=) of Envoy's ring must be {DEFAULT_HASH}, not {shown(hash)}")
+            raise Misuse(
+                f"EnvoyRing supports only Envoy's own hash function: hash= must be {DEFAULT_HASH}, not {shown(hash)}"
+            )
         return None
 
     def _points(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Iterator[tuple[int, int]]:

@@ -91,9 +91,8 @@ class HashRing(Placement):
 
     @property
     def _deciding_options(self) -> tuple[str, ...]:
-        # These options go into the checksum that tells whether two rings assign keys alike. The option
-        # `points` (virtual nodes per node) is not needed, because the checksum already covers how many
-        # virtual nodes each node has.
+        # Return no options for the checksum that tells whether two rings assign keys alike. A ring's only option is
+        # `points`, which sets the number of virtual nodes. The checksum already includes that number for each node.
         return ()
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:

@@ -30,14 +30,14 @@ BITS = 47
 The logarithms go up to 64, which is stored as 64 * 2**47 = 2**53. A double can hold all integers up to that exactly.
 """
 LINES = 10
-"""The number of index bits of the lookup table for log2(x). The table divides the range from x = 1 to
+"""Sets the size of the lookup table for base-2 logarithms. The table divides the range from 1 to
 2 into 2**LINES intervals.
 
-Linear interpolation within an interval overestimates -log2(x) by at most 2e-7.
+Within an interval, the logarithm is interpolated linearly. The result is at most 2e-7 too low.
 """
 _MASK = (1 << 64) - 1
-# The precision, in bits, of the interpolation between two entries of the logarithm table. Interpolating multiplies the
-# entries' difference by a number of this many bits, and the product must fit into 64 bits.
+# Logarithms are interpolated between two entries of `log2_table`. `_REST` is the number of bits for the position
+# between those entries. With more bits, the multiplication in the interpolation would overflow 64 bits.
 _REST = BITS - LINES - 11
 
 

@@ -97,8 +97,8 @@ class PlacementView(Lookup):
         if not 1 <= n <= left:
             without = " that are not excluded" if excluded else ""
             raise Misuse(
-                f"n must be from 1 to {left}, not {shown(n)}: it is how many nodes to return for the key, and "
-                f"there are {left} nodes{without}"
+                f"n must be from 1 to {left}, not {shown(n)}: n is the number of nodes to return for the key, "
+                f"and there are {left} nodes{without}"
             )
         return list(islice(self._preference(table, table.hash(key), excluded), n))
 

@@ -46,16 +46,18 @@ def run(
 ) -> int:
     """Run ``command`` while holding the lock ``name``, and return the command's exit code.
 
-    ``holders`` is how many commands may hold the lock at a time; None means no limit. ``tell`` is called with a message
-    for the user if the command has to wait for the lock, or leaves processes behind. The command finds the fencing
-    token in the environment variable HOLDFAST_TOKEN.
+    Pass ``holders=N`` to let N commands hold the lock at a time, or None for no limit. ``tell`` is called with a
+    message for the user if the command has to wait for the lock, or leaves processes behind. The command finds the
+    fencing token in the environment variable HOLDFAST_TOKEN.
 
-    While this process waits for the lock, a signal makes it exit with code 128 + the signal's number. Once the command
-    runs, signals are forwarded to it.
+    If the lease is lost, the command and its descendants are stopped. They get SIGTERM, and then SIGKILL after a grace
+    period, which ``grace_s=`` sets in seconds.
 
-    If the lease is lost, the command and its descendants are stopped: they get SIGTERM, and SIGKILL ``grace_s``
-    seconds later. After a terminating signal such as SIGINT, processes that outlive the command are stopped the same
-    way before the lock is released.
+    The effect of a signal depends on when it arrives:
+
+    - While this process waits for the lock, it exits with code 128 + the signal's number.
+    - While the command runs, the signal is forwarded to it. If it is a terminating signal such as SIGINT, any processes
+      that outlive the command are stopped before the lock is released.
 
     Raises `AcquireTimeout`, `LeaseLost` or `CannotStart`, and releases the lock in each case.
     """
@@ -102,8 +104,8 @@ class _Signals:
         # OS signals received while the child process was starting, to forward later.
         self._pending: list[int] | None = None
         self._ended_by: int | None = None
-        # The monotonic time from which a repeated signal ends this process at once. The first signal sets it, and
-        # starts a clean exit that leaves the lock's queue.
+        # The first signal starts a clean exit, and sets this deadline on the monotonic clock. Another signal after the
+        # deadline ends the process at once, without cleaning up.
         self._force_exit_at = math.inf
         self._handling = contextlib.ExitStack()
 

@@ -23,23 +23,26 @@ from ..sync.lock import Lock
 from .process_table import ancestors
 
 JOINING = b"holdfast run: joins those that share the lock"
-"""A marker on a request for the exclusive lock. It tells other processes that the requester wants only shared access,
-and will release the exclusive lock as soon as it has that.
+"""A marker that means "I will hold this lock only for a moment".
+
+``holdfast run`` uses two locks, an exclusive one and a shared one. To get the shared lock, a command must briefly take
+the exclusive lock first. It attaches this marker to that request, for other processes to see.
 """
 
 JOINING_S = 2.0
 """Extra seconds that ``holdfast run`` may wait for shared access to a lock, even if its timeout is 0.
 
-Commands get shared access one at a time, and each takes a few milliseconds. Without the extra time, commands that start
-together could make each other fail.
+Many commands can hold the lock together, but they acquire it one after another, in a few milliseconds each. Without the
+extra time, commands that start together could make each other fail.
 """
 
 MOST_HOLDERS = 10_000
 UNCOUNTED = 1 << 14
-"""The number of permits of a shared lock that are reserved for commands with no limit on concurrent
-holders (``holders=None``).
+"""The number of semaphore permits set aside for commands that run with ``holders=None``, meaning no limit.
 
-Each such command takes one permit. A command with a limit of N holders takes 1/N of the unreserved permits.
+``holdfast run`` shares a lock through a semaphore with a huge number of permits. A command with ``holders=4`` takes a
+quarter of them, not counting those set aside. A command with no limit takes just one permit. So this many unlimited
+commands still fit beside the four.
 """
 
 
@@ -55,11 +58,12 @@ class HeldLock(NamedTuple):
 class RunLock:
     """The lock that ``holdfast run`` holds while it runs a command.
 
-    With ``holders=1``, the command runs alone. A higher number lets that many commands run at once, and None means no
-    limit. ``tell`` is a callback that gets a message for the user if the command has to wait.
+    ``holders=1`` selects exclusive mode, in which the command runs alone. Any other value selects shared mode: that
+    many commands may run at once, and None means no limit. ``tell`` is a callback that gets a message for the user
+    if the command has to wait.
 
-    It is built from two separate locks. ``lock:NAME`` is the ordinary exclusive lock that `Client.lock` returns. It
-    supplies all fencing tokens. ``shared:NAME`` can have several holders.
+    A `RunLock` is built from two separate locks. ``lock:NAME`` is the ordinary exclusive lock that `Client.lock`
+    returns. It supplies all fencing tokens. ``shared:NAME`` can have several holders.
 
     Every command first acquires ``lock:NAME``. What follows depends on the mode:
 
@@ -108,16 +112,20 @@ class RunLock:
                 return held
 
     def _take_alone(self, until: float) -> HeldLock | None:
-        """Get exclusive access for ``holdfast run``, and return the lease and fencing token. ``until`` is the deadline.
+        """Acquire the lock of ``holdfast run`` for a command that must run alone. Return the lease and fencing token.
+        ``until`` is the deadline.
 
-        There are two separate locks, an exclusive one and a shared one. First take the exclusive lock, which keeps new
-        commands from starting. Then wait until all holders of the shared lock have finished. Return None if the
-        exclusive lock was lost during that wait.
+        Two locks are involved. Every command needs the exclusive lock to start, so taking it keeps
+        others from starting. Commands that are already running together hold a second, shared lock. Wait
+        until they have all finished.
+
+        Return None if the exclusive lock was lost during that wait.
         """
         share = self._share
         if share is not None and monotonic() >= until and self._claims(share.turnstile):
-            # There is no time left to wait for the holders of the shared lock, so give up without taking the exclusive
-            # lock. Holding it even briefly could make another `holdfast run` with a zero timeout fail needlessly.
+            # This command must run alone, but others are running and there is no time left to wait for them. Give up
+            # now, without taking `self._lock`. Every command needs that lock to start, so holding it even briefly could
+            # make one with a zero timeout fail.
             raise self._not_acquired()
         lease = self._take(self._lock, until)
         try:
@@ -189,10 +197,10 @@ class RunLock:
     def _is_busy_only_briefly(self) -> bool:
         """Return whether the exclusive lock of ``holdfast run`` is about to become free.
 
-        Every command must take the exclusive lock first. A command in shared mode then acquires a second, shared lock,
-        and releases the exclusive one right away.
+        Commands that run side by side hold a second, shared lock. They take the exclusive lock only until they have the
+        shared one. That takes just a moment, unless the shared lock is full.
 
-        So return True if all holders and waiters of the exclusive lock are in shared mode, and nobody is
+        So return True if only such commands hold or wait for the exclusive lock, and nobody is
         waiting for the shared lock.
         """
         assert self._share is not None

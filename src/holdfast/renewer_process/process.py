@@ -162,8 +162,8 @@ class RenewerProcess:
     def has_ended(self, *, kill: bool) -> bool:
         """Return whether the helper process that renews leases has exited.
 
-        With ``kill=True``, also kill a helper that is still running. That call still returns False, so call again to
-        see whether the helper is gone.
+        Pass ``kill=True`` to stop waiting for a normal exit: a helper that is still running is then killed. That call
+        returns False, so call again to see whether the helper is gone.
         """
         with self._lock:
             if self._child is not None:

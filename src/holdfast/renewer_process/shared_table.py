@@ -53,7 +53,9 @@ class TableHeader(NamedTuple):
     process uses this to detect that the program hangs.
     """
     rows: int
-    """How many rows of the table of leases have been used so far. The helper process need not read beyond them."""
+    """How many rows of the shared table of leases have been used so far. The process that renews the leases
+    need not read beyond them.
+    """
     check_s: float
     """The interval, in seconds, at which the helper process should check the shared-memory
     table for leases to renew.

@@ -82,8 +82,9 @@ class BlockCanceller:
     def disarm(self, error: BaseException | None) -> bool:
         """Stop watching for a loss of the lease. Call this when the block of code that the lease protects has ended.
 
-        ``error`` is the exception with which the block ended, or None. Return True if the block was cancelled, and the
-        lost lease was the only reason.
+        ``error`` is the exception with which the block ended, or None. While it is watching, this object
+        cancels the task if the lease is lost. Return True if ``error`` is that cancellation, and no other code
+        has also cancelled the task.
         """
         self._armed = False
         if not self._fired:

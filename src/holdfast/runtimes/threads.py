@@ -125,8 +125,9 @@ class ThreadMailbox:
     def read(self, reading: SignalReading, timeout_s: float | None) -> Signal | None:
         """Wait for the next lock notification for this thread, and return it. Return None after ``timeout_s`` seconds.
 
-        The argument ``reading`` is the source of notifications that all threads share. If no other waiting thread is
-        receiving from it, this thread does so for all of them.
+        All threads get their notifications from one shared source, passed as ``reading``. One waiting thread at a
+        time reads from that source, and delivers each notification to the right thread. This thread takes that
+        job if nobody else has it.
         """
         try:
             try:

@@ -85,8 +85,8 @@ class BlockCanceller:
         try:
             caught = self._scope.__exit__(type(error) if error else None, error, error.__traceback__ if error else None)
         except BaseException:
-            # If `error` is an exception group, trio removes its own cancellation and raises the remaining exceptions.
-            # They can be ignored here, because the caller still has the whole group in `error`.
+            # If `error` is an exception group, trio takes this scope's cancellation out of the group and raises the
+            # rest. Ignoring that is safe, because the caller still has the whole group in `error`.
             return True
         return error is not None and bool(caught)
 

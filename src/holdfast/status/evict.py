@@ -24,7 +24,8 @@ class FoundClaim(NamedTuple):
 def find_claims(
     client: Client, kind: str, name: str, *, token: int | None = None, include_waiting: bool = False
 ) -> list[FoundClaim]:
-    """Return the queue entries (claims) of the clients that hold the lock with this ``kind`` and ``name``.
+    """Return the queue entries (claims) of the clients that hold the lock ``name``. ``kind`` is the type of lock, such
+    as "lock", "semaphore" or "election".
 
     Pass ``include_waiting=True`` to get the entries of waiting clients as well. Pass ``token=`` to get only the entry
     with that fencing token. Waiting clients already have tokens, so that entry may be a waiter's.

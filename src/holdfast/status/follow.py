@@ -91,11 +91,11 @@ class StatusFollower:
         self._took_s = 0.0
 
     async def look(self) -> list[StatusEvent]:
-        """Read the status of the backend's locks, elections and groups, and return what has
-        changed since the last call.
+        """Read the status of the backend's locks, elections and groups. Return a `StatusEvent` for each
+        change since the last call.
 
-        If the backend is down, that is returned as an event and not raised. Of holdfast's errors, only `Misuse` and
-        `Unsupported` reach the caller.
+        If the backend is down, that is reported as a `StatusEvent` too, and no exception is raised. Of holdfast's
+        errors, only `Misuse` and `Unsupported` reach the caller.
         """
         runtime = self._session.runtime
         self._looked_at = runtime.now()

@@ -35,12 +35,14 @@ class FoundTurnstiles:
     """
 
     fleet: Sequence[Turnstile]
-    """The elections, groups and partitions that were found, sorted by ``kind:name``."""
+    """Everything in use on the backend that coordinates a fleet of processes: leader elections, groups, and work that
+    is split into partitions. The list is sorted by ``kind:name``.
+    """
     locks: Sequence[Listed]
     """The locks, those with the most waiters first. Their number may be limited."""
     unlisted: LockTotals
-    """How many more locks were found but not listed, because of the limit ``most`` of `find`. Their holders
-    and waiters are counted too.
+    """How many locks were left out because the caller limited the length of the list, and how many
+    holders and waiters they have.
     """
 
 
@@ -50,7 +52,8 @@ async def find(
     """List the locks, elections, groups and partitions that are in use.
 
     ``prefix`` filters them by name, with or without the kind: both "night" and "election:night" match
-    ``election:nightly``. If work is split into partitions and its name matches, all its partitions are listed.
+    ``election:nightly``. A match for a set of partitions, such as ``partitions:jobs``, also lists its members:
+    ``partition:jobs/0`` and so on.
 
     ``most`` is the maximum number of locks to return. Elections, groups and partitions are never left out,
     and do not count towards it.

@@ -26,8 +26,9 @@ class MemberStatus:
 class LeaseLengths:
     """Estimates the TTLs of other clients' leases. Servers report only how much time a lease has left.
 
-    The estimate is the longest remaining time ever seen for the lease. That can be too low until a renewal has been
-    observed. Until then, if another lease in the same group or election has more time left, that time is used instead.
+    The estimate is the longest remaining time ever seen for the lease. That can be too low for a lease whose renewal
+    has not been seen yet. Such a lease is assumed to have the same TTL as the other members of its group or election.
+    Their longest remaining time is then used, if it is higher.
     """
 
     def __init__(self, shows_renewals: bool = True) -> None:

@@ -28,8 +28,10 @@ from .partitions import PartitionsStatus
 T = TypeVar("T")
 
 RECORDED = ("election", "partitions")
-"""The kinds of objects for which the backend stores extra data: an election's leader, or the intended owners of
-partitions. That data is stored under the object's full name, such as ``election:nightly``.
+"""The kinds of objects that store a record on the backend, in addition to their locks.
+
+An election records who its leader is. A set of partitions records which process should own each partition. The record
+is stored under the object's full name, such as ``election:nightly``.
 """
 
 
@@ -92,8 +94,8 @@ class Overview:
     """Recorded changes, the latest first."""
 
     announcing: tuple[Turnstile, ...] = ()
-    """The objects in this report, such as groups, for which the backend can notify clients
-    whenever a member joins or leaves.
+    """The groups and similar objects in this report that announce their changes. The backend notifies subscribers
+    whenever a member joins or leaves one of them.
     """
 
     unseen: LockTotals = NONE
@@ -116,16 +118,16 @@ async def gather(
     patience_s: float | None = None,
     most: int | None = None,
 ) -> Overview:
-    """Return the status of the locks, elections, groups and sets of partitions on a backend.
+    """Return the status of the locks, elections, groups and partitioned work on a backend.
 
     ``prefix`` filters them by name, with or without the kind: both "night" and "election:night"
-    match ``election:nightly``. Give the full ``kind:name`` to include an election or set of
-    partitions even if it has no members.
+    match ``election:nightly``. Give the full ``kind:name`` to include an election or partitioned
+    work even if it has no members.
 
     ``most`` limits the number of locks. Those with the most waiters are kept.
 
-    ``lengths`` remembers how long the leases seem to last, which is needed to spot overdue renewals. Pass the same
-    object to repeated calls to improve its estimates.
+    Servers do not report a lease's TTL, which is needed to spot overdue renewals. ``lengths`` is a `LeaseLengths`
+    object that estimates it. Pass the same object to repeated calls to improve its estimates.
 
     Raises `Unavailable` if a request takes longer than ``patience_s`` seconds, by default the client's own limit.
     """
@@ -142,8 +144,8 @@ async def look_at(
     """Fetch a status report on everything in ``found``, such as locks and leader elections. ``found`` is the result of
     a search for names that start with ``prefix``.
 
-    ``lengths`` remembers how long the leases seem to last, which is needed to spot overdue renewals. Reuse it between
-    calls for better estimates.
+    Servers do not report a lease's TTL, which is needed to spot overdue renewals. ``lengths`` is a `LeaseLengths`
+    object that estimates it. Reuse it between calls for better estimates.
 
     ``patience_s`` is the timeout for each request.
     """

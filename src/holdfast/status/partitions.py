@@ -42,8 +42,8 @@ class PartitionStatus:
 class MemberPartitions:
     """The status of one process in a group that divides partitions of work among its members.
 
-    ``owned`` is how many partitions the process owns, and ``wanted`` how many it should own. ``load`` adds up how busy
-    its partitions were reported to be, and is None without any report.
+    ``owned`` is how many partitions the process owns, and ``wanted`` how many it should own. An application can report
+    a load for each partition. ``load`` is the sum for this process's partitions, or None if none was reported.
 
     ``leaving`` is true while the process is on its way out of the group. It stays listed until others have
     taken over its partitions.

@@ -17,7 +17,8 @@ The modules `admin`, `aio`, `blocking`, `map` and `operations` exist only so tha
 
 from typing import TYPE_CHECKING
 
-if not TYPE_CHECKING:  # Type checkers would accept any misspelled name if they saw this.
+if not TYPE_CHECKING:
+    # Hide this module's `__getattr__` from type checkers. It would make them accept any misspelled name.
     from ..old_modules import imported_on_use
 
     __getattr__ = imported_on_use(__name__, "admin", "aio", "blocking", "map", "operations")

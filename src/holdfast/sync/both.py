@@ -59,14 +59,14 @@ class Both:
         new = self._new
         session, spec = self._live()
         waits_s = spec.timeout_s if timeout_s is None else timeout_s
-        # This object pairs another library's lock with a holdfast lock, and the caller may already hold the holdfast
-        # lock. If waiting for it again would deadlock, raise an error now, before acquiring anything.
+        # Raise an error if the caller already holds the new lock and would wait for itself forever. Check this first,
+        # while nothing has been acquired yet.
         leases.strategy_for(session, spec, waits_s, in_block=block is not None)
         lease = self._acquire_pair(new.acquire, waits_s, block)
         if lease is None:
             raise AcquireTimeout(
-                f"{spec.turnstile.address} was not acquired: Both(old, new) acquires the old lock first, and "
-                "the old lock was not free in time"
+                f"{spec.turnstile.address} was not acquired: timed out waiting for the other library's lock "
+                "that you passed as 'old' to Both(old, new)"
             )
         return lease
 
@@ -85,8 +85,8 @@ class Both:
 
         ``new`` is a function that acquires the holdfast lock. It is called with the seconds that remain of the timeout.
 
-        In ``with pair:``, ``block`` is ``pair``. It tells the end of that statement which lease to release.
-        Outside such a statement, it is None.
+        ``block`` is the context manager that is being entered, or None for a direct call. It is saved with the lease,
+        so that its ``__exit__`` can find the lease to release.
         """
         session, spec = self._live()
         old = foreign_locks.adapter_for(self._old, on_tasks=False)

@@ -42,7 +42,7 @@ class Client(ClientBase):
     and partitions. Creating these sends no request. The client connects on first use, so you can create it at
     import time, or before a fork.
 
-    Each process, event loop and trio run opens its own connections and has its own leases. For example, a forked child
+    Each process opens its own connections and has its own leases. For example, a forked child
     holds none of its parent's leases.
 
     Close the client with `close`, or use it as ``with holdfast.connect(url) as hf:``.

@@ -84,16 +84,15 @@ class Election:
     def hand_over(self, to: str | None = None, *, stay_out_s: float = 0.0, timeout_s: float | None = None) -> Leader:
         """Ask the current leader to stop its work and resign. Return the next leader as soon as it has taken over.
 
-        The leader is asked only once there is a candidate to succeed it. That candidate is elected after the leader has
-        resigned, so the two never work at the same time. `holdfast lead` responds to such requests; your own programs
-        can do so with `Leadership.on_hand_over`.
+        If no other candidate is waiting, the leader carries on until one appears. The old and the new leader never work
+        at the same time. `holdfast lead` responds to such requests; your own programs can do so with
+        `Leadership.on_hand_over`.
 
         ``to`` names the next leader, by its host or as ``host:pid``. The former leader is asked not to campaign
         for ``stay_out_s`` seconds.
 
-        Raises `AcquireTimeout` if the requested change of leader has not happened within ``timeout_s``
-        seconds. A leader that has begun to stop its work by then still resigns. The candidate that has
-        waited longest then succeeds it.
+        Raises `AcquireTimeout` if the handover has not happened within ``timeout_s`` seconds. The timeout does not undo
+        a handover that has begun: the leader still resigns, and the longest-waiting candidate takes over.
         """
         return drive(hand_over.hand_over(self._client.session, self._rules, to, stay_out_s, timeout_s))
 

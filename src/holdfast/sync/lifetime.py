@@ -170,8 +170,8 @@ def close_all() -> None:
     """Close all blocking clients at the end of this process, which releases their leases."""
     global _exit_message  # noqa: PLW0603
     _exit_message = (
-        "this process is ending, and has closed its clients; if an atexit function needs one, register it "
-        "after importing holdfast, so that it runs before they are closed"
+        "this process is ending, and has closed its clients; to use a client in an atexit function, import "
+        "holdfast before you register the function"
     )
     for client in list(_clients):
         with contextlib.suppress(Exception):

@@ -63,8 +63,8 @@ class Lock:
     def _acquire(self, session: Session, timeout_s: float | None, block: Lock | None = None) -> Lease:
         """Wait for the lock, and return its lease.
 
-        In ``with lock:``, ``block`` is ``lock``. It is saved with the lease, and tells the end of that statement
-        which lease to release. Outside such a statement, it is None.
+        ``block`` is the context manager that is being entered, or None for a direct call. It is saved with the lease,
+        so that its ``__exit__`` can find the lease to release.
         """
         spec = self._spec
         lease: Lease | None = session.held_leases.top(spec.key) if spec.reentrant else None

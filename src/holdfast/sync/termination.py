@@ -51,18 +51,19 @@ class ReleasingDefault(int):
             signal.raise_signal(signum)
 
     def __del__(self) -> None:
-        # This object is holdfast's SIGTERM handler. It is garbage-collected when the program installs a handler of its
-        # own. Arrange for holdfast's handler to come back if the program later removes its own.
+        # Python drops this handler when the program installs its own SIGTERM handler. Watch the program's handler, so
+        # that holdfast can take over again once it is removed.
         _follow(_signal.getsignal(signal.SIGTERM))
 
 
 def watch(engine: Capabilities, session: Session | None = None) -> None:
-    """Make sure that the leases of ``session`` are released if SIGTERM terminates this process.
+    """Install a SIGTERM handler that releases this process's leases. If a client's ``session`` is given, add it to the
+    sessions whose leases the handler releases.
 
-    Do nothing if the lock backend notices by itself when a process ends. ``engine`` describes that backend.
+    Only the main thread can install a handler, but a session may be opened in any thread. So a client calls this twice:
+    without ``session`` when it is created, and with ``session`` once it has one.
 
-    A new client should first call this without a ``session``, just to install the signal handler. Only the main thread
-    can install one, and the session may later be opened in another thread.
+    ``engine`` describes the lock backend. Do nothing if that backend notices by itself when a process ends.
     """
     if engine.scope != "fleet":
         return
@@ -74,8 +75,9 @@ def watch(engine: Capabilities, session: Session | None = None) -> None:
 def _install(_: object = None) -> None:
     """Install a SIGTERM handler that releases this process's leases before it exits.
 
-    If the program has its own SIGTERM handler, leave that in place. This function is then called again after the
-    program has removed that handler. The unused parameter lets it serve as a `weakref` callback for that purpose.
+    If the program has its own SIGTERM handler, leave that in place, and keep a weak reference to it. When the
+    program removes its handler, Python garbage-collects it. The weak reference then calls this function again,
+    passing itself as the unused argument.
     """
     if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
         _follow(_signal.getsignal(signal.SIGTERM))

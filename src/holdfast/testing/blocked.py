@@ -42,11 +42,13 @@ class BlockedThreads:
         self._places: weakref.WeakKeyDictionary[threading.Thread, _Place] = weakref.WeakKeyDictionary()
 
     def has(self, thread: threading.Thread, frame: FrameType | None) -> bool:
-        """Check ``thread`` once more, and return whether it is among the blocked threads. ``frame``
-        is its current stack frame.
+        """Check ``thread`` once more, and return whether it counts as blocked. ``frame`` is its current stack frame.
 
-        A thread counts as blocked once `LOOKS` calls have found it asleep at the same instruction. A thread that never
-        pauses must not stall the test. So it is treated as blocked after `RUNS_S` seconds of wall-clock time.
+        In a test, the simulated clock advances only when the other threads are blocked. A thread counts as blocked once
+        `LOOKS` calls have found it asleep at the same instruction.
+
+        A thread that never pauses would hold up the clock forever. So it also counts as blocked after running
+        for `RUNS_S` real seconds.
         """
         instruction = frame and (frame.f_code, frame.f_lasti)
         place = self._places.get(thread)
@@ -61,7 +63,8 @@ class BlockedThreads:
         return place.looks >= LOOKS or monotonic() - place.runs_since > RUNS_S
 
     def forget(self, thread: threading.Thread) -> None:
-        """Forget where ``thread`` was last seen executing, so that it no longer counts as blocked.
+        """Reset the check of whether ``thread`` is blocked. A thread counts as blocked after it was seen at the same
+        instruction several times, and this discards those sightings.
 
         The test's simulated clock calls this for a thread that is waiting for that clock. Only other kinds of waiting,
         such as for an event, should count as blocked.

@@ -140,11 +140,11 @@ class Clock:
 
     @contextlib.contextmanager
     def joining(self) -> Generator[FakeThreadMailbox]:
-        """Let the simulated clock advance while the calling thread waits for (joins) another
-        thread in the ``with`` block.
+        """Return a context manager for waiting on a helper thread. Inside the block, the waiting thread does not
+        hold up the simulated clock.
 
-        Pass the yielded object to that other thread. It must call ``begin_wait()`` on the object when it starts, and
-        ``post()`` when it ends. The calling thread counts as idle between those two calls.
+        Pass the yielded object to the helper thread. The helper must call the object's ``begin_wait()`` when it starts,
+        and ``post()`` when it ends. The clock treats the waiting thread as idle only between those two calls.
         """
         mailbox = FakeThreadMailbox(self.changed)
         mailbox.post(Signal(model.NUDGE))
@@ -230,8 +230,8 @@ class Clock:
         while not settled():
             if monotonic() > give_up_at:
                 raise TimeoutError(
-                    f"cannot advance the simulated clock: it waited {STUCK_S:g} real seconds for {what} and "
-                    f"gave up; the test thread that is still running is {self._busy()}"
+                    f"cannot advance the simulated clock: gave up after waiting {STUCK_S:g} real seconds for "
+                    f"{what}; this thread is still running: {self._busy()}"
                 )
             # Nothing notifies this thread when another thread ends, so the timeout is short.
             self.changed.wait(0.0005)

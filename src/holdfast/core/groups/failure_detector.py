@@ -48,9 +48,10 @@ renewal is a heartbeat, and clients renew three times per TTL.
 """
 
 MAX_GAP_SHARE = 0.75
-"""The longest usable gap between two polls of a process's lease, as a fraction of its mean heartbeat interval.
+"""The limit on how rarely a process may be polled for heartbeats, as a fraction of its mean heartbeat interval.
 
-A longer gap may hide a heartbeat, so the failure detector leaves that measurement out of its statistics.
+If two polls are further apart, a heartbeat may have gone unseen. The failure detector then learns
+nothing from the second poll.
 """
 
 MAX_PHI = 300.0

@@ -93,8 +93,8 @@ class HealthCheck:
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         self._session = session
         self._turnstile = turnstile
-        # Lease renewals serve as heartbeats. A backend with a fixed `ttl_s` renews the client's whole session instead
-        # of single leases, so it has no renewals to show.
+        # Lease renewals serve as heartbeats, but we cannot observe them on every backend. Some backends keep all of a
+        # client's leases alive through one session. Only those backends set `capabilities.ttl_s`.
         shows_renewals = session.engine.capabilities.ttl_s is None
         self._roster = Roster(check_threshold(threshold), shows_renewals)
         self._watch = Watch(session, turnstile, self._list)
@@ -126,9 +126,11 @@ class MemberEvents(HealthCheck):
         self._events.extend(events)
 
     async def next_change(self, until: float) -> tuple[MemberEvent] | None:
-        """Wait until a process joins the group, leaves it or fails, and return that event as ``(event,)``.
+        """Wait until a process joins the group, leaves it or fails. Return None if nothing happens
+        by the deadline ``until``.
 
-        Return None if nothing happens by the deadline ``until``.
+        Otherwise return ``(event,)``. All watchers wrap their result in a tuple, because some
+        can report None as a value.
         """
         while not self._events:
             if await self._watch.next_change(until) is None:
@@ -228,8 +230,8 @@ class HealthBase(StaysInProcess):
     def _view(self) -> GroupView:
         if self._session.abandoned:
             raise Misuse(
-                f"the result of health() is no longer updated after a fork ({self._session.abandoned}); call "
-                "health() again in this process"
+                "the object that health() returned has stopped updating: call health() again in this process "
+                f"to get a new one (reason: {self._session.abandoned})"
             )
         return self._check.view
 

@@ -53,9 +53,9 @@ class ChangeSource(Protocol[T_co]):
 class Watch(Generic[T]):
     """A watcher that reports changes of some shared state, such as the leader of an election.
 
-    It always reports the latest state, but may skip intermediate ones. It calls ``read`` to fetch the state about
-    every 5 seconds. It also does so whenever a client joins or leaves the queue ``turnstile``, such as the
-    election's queue of candidates.
+    It always reports the latest state, but may skip intermediate ones. ``read`` is the function that fetches the state.
+    ``turnstile`` identifies a queue on the server, such as the election's candidates. The watcher calls ``read``
+    whenever a client joins or leaves that queue, and also about every 5 seconds.
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, read: ReadState[T]) -> None:
@@ -103,7 +103,7 @@ class Watch(Generic[T]):
                     raise
                 if last_error is None:
                     log.warning(
-                        "will try again, because %s could not be checked for changes: %s",
+                        "could not check %s for changes (%s); will try again",
                         self._turnstile.address,
                         error,
                     )

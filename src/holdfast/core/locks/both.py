@@ -43,8 +43,8 @@ async def release_unused(lease: LeaseBase) -> None:
     if type(claim_state) is ClaimState:
         await lease._session.undo(claim_state, 0.0)  # pyright: ignore[reportPrivateUsage]
     else:
-        # The lock has `sticky=True`, so the client keeps its lease for reuse. An ordinary release is fine here, since
-        # it normally does not wait for the server.
+        # The lock has `sticky=True`, so the client keeps its lease for reuse. `release()` then normally returns without
+        # contacting the server, and does not delay this cleanup.
         with contextlib.suppress(HoldfastError):
             await resolve(lease.release())  # type: ignore[attr-defined]
 
@@ -98,12 +98,13 @@ async def acquire(
 ) -> Any:
     """Acquire another library's lock and then a holdfast lock, in order to hold both.
 
-    ``old`` is the other library's lock, and ``spec`` describes the holdfast lock. ``new`` is a function that
-    takes a timeout and acquires the holdfast lock. If a ``with`` statement is acquiring the locks, ``block`` is
-    the object in that statement.
-
     Return the holdfast lease, or None if either lock was not free in time. After a timeout or an
     error, neither lock is held.
+
+    - ``old`` is the other library's lock, which the application is migrating away from.
+    - ``new`` is a function that takes a timeout and acquires the holdfast lock.
+    - ``spec`` has the name and options of the holdfast lock.
+    - ``block`` is the context manager, if a ``with`` statement is acquiring the locks.
     """
     check_timeout(timeout_s)
     now = session.runtime.now
@@ -143,19 +144,20 @@ async def acquire(
 
 
 def last(session: Session, spec: LockSpec) -> PairedLease | None:
-    """Return the pair of locks that the current thread or task acquired last, or None if it holds none.
+    """Return the current thread's or task's latest acquisition of the lock ``spec`` that is paired
+    with another library's lock.
 
-    A pair is the holdfast lock ``spec`` plus a lock from another library, acquired together through `Both`.
+    Return None if the thread or task holds no such pair.
     """
     pair: PairedLease | None = session.held_leases.top(_key(spec))
     return pair
 
 
 def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
-    """Remove a pair of locks from the current thread's or task's records, and return the pair without releasing it.
+    """Stop counting a pair of locks as held by the current thread or task, and return the pair without releasing it.
 
-    A pair is the holdfast lock ``spec`` plus a lock from another library. By default, the latest pair is removed.
-    At the end of ``with both:``, pass ``block=both`` to remove the pair that this statement acquired. Raises
+    The pair consists of the holdfast lock ``spec`` and another library's lock. By default, the latest pair is removed.
+    When a ``with`` statement ends, pass its context manager as ``block`` to remove the pair that it acquired. Raises
     `Misuse` if there is no such pair.
     """
     try:
@@ -169,12 +171,14 @@ def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
 
 
 async def release(pair: PairedLease, release_new: Callable[[], Any], error: BaseException | None = None) -> None:
-    """Release both locks of ``pair``: first the holdfast lock, by calling ``release_new``, and
-    then the other library's lock.
+    """Release both locks of ``pair``: a holdfast lock, and then another library's lock.
 
-    The second lock is released even if the first release fails. ``error`` is an exception that the caller
-    is already handling, if any. If the second release fails, that failure is attached to ``error`` as a
-    note instead of being raised.
+    ``release_new`` is the function that releases the holdfast lock. The other library's lock is released
+    even if that function fails.
+
+    A failure to release the other library's lock is normally raised. But it must not hide an earlier
+    exception, so it is added to that exception as a note. The earlier exception can come from ``release_new``,
+    or be passed in as ``error``.
     """
     try:
         await resolve(release_new())
@@ -241,11 +245,11 @@ async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
 
 
 def _handle_failed_undo(session: Session, old: ForeignLease, error: Exception) -> None:
-    """Handle a failed release of the third-party lock ``old``: log ``error``, and retry in the
+    """Log ``error``, the reason why another library's lock could not be released. Retry the release in the
     background if that is safe.
 
-    A retry is safe only if the lock's server checks who holds the lock. Otherwise the retry could free the lock after
-    someone else has acquired it.
+    ``old`` is that lock, which the application is migrating away from. A retry is safe only if the lock's server checks
+    who holds the lock. Otherwise the retry could free the lock after someone else has acquired it.
     """
     if old.marked:
         log.warning(
@@ -277,8 +281,8 @@ def check_pair(old: Any, new: Any) -> None:
     """
     if new._spec.reentrant:
         raise Misuse(
-            "Both() cannot be reentrant, because the lock in its first argument cannot be acquired twice: "
-            "leave out reentrant=True when you create the lock for its second argument"
+            "Both() cannot be reentrant, because its first lock cannot be acquired twice: leave out "
+            "reentrant=True when you create its second lock"
         )
     if type(old) is type(new) and old._client is new._client and old._spec.key == new._spec.key:
         raise Misuse(

@@ -4,9 +4,9 @@ server, ready for the next acquisition.
 The client's threads or tasks use that lease one at a time. This module tracks which one is using it, and which ones are
 waiting. It does no I/O. One mutex protects all of its state, and is only held briefly.
 
-``KeptLease.user`` names the current user, and must always be updated last. If KeyboardInterrupt strikes
-halfway through an update, the interrupted caller is then still the user. Its lease object is later
-garbage-collected, which passes the lock on.
+Code that passes the lock to the next thread or task must assign ``KeptLease.user`` after all other fields. If
+KeyboardInterrupt strikes halfway, the lock then still belongs to the interrupted caller. The finalizer of that caller's
+lease object later releases the lock, so the other threads or tasks do not wait for ever.
 """
 
 from __future__ import annotations
@@ -161,10 +161,10 @@ class KeptLease:
             user.abandoned_watch.on_wanted(claim_state)
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Decide whether to give up ``claim_state``, a lease that this client has kept holding for reuse.
+        """Stop keeping the lease ``claim_state`` for reuse if it is time to let other clients have the lock.
 
-        Return False before the time ``self.yield_at``, or while a thread or task is using the lease. Otherwise forget
-        the lease and return True. The caller should then release it on the server.
+        Return True if the lease was given up. The caller should then release it on the server. Return False if a thread
+        or task is using the lease, or if this client's turn is not over. The turn ends at the time ``self.yield_at``.
         """
         with self._session.mutex:
             claim_state.release_at = NEVER_S
@@ -229,8 +229,8 @@ class KeptLease:
         with self._session.mutex:
             if self.user is use:
                 claim_state = self.claim_state
-                # `self.claim_state` is None while the lease is being released or renewed. In that case, get the lease
-                # from `use`, the acquisition that we are cancelling.
+                # `use` is the acquisition that is being cancelled. It may have taken the lease out of
+                # `self.claim_state`, in order to renew or release it. In that case, only `use` still has the lease.
                 unkept = getattr(use, "claim_state", None) if claim_state is None else None
                 if unkept is not None or (claim_state is not None and (claim_state.ended or not claim_state.admitted)):
                     self._pass_on(None)
@@ -245,8 +245,8 @@ class KeptLease:
     def _pass_on(self, claim_state: ClaimState | None) -> None:
         """Pass the lock on to the next thread or task of this client that waits for it.
 
-        ``claim_state`` is the lock's lease. If nobody waits, the client keeps holding that lease for later. If
-        ``claim_state`` is None, the next thread or task must get a new lease from the server.
+        ``claim_state`` is the lease to pass on, or None if the next thread or task must get a new one from the server.
+        A lease that nobody waits for is kept for later.
         """
         if claim_state is None:
             self.drop()

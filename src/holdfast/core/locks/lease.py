@@ -90,9 +90,12 @@ def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[An
 def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, in_block: bool) -> Strategy:
     """Return how the current thread or task should wait for the lock ``spec``, for example by queueing or by polling.
 
-    Raises `Misuse` if the caller already holds the lock and would wait for itself. As an exception, ``acquire()`` with
-    a timeout gets an immediate `AcquireTimeout` instead. ``in_block`` is true for a ``with`` statement, which gets
-    `Misuse` even if it has a timeout.
+    This function also detects a deadlock, where the caller would wait for a lock that it already holds. The error
+    depends on the kind of call:
+
+    - ``acquire()`` with a timeout gets `AcquireTimeout` immediately.
+    - ``acquire()`` without a timeout gets `Misuse`.
+    - A ``with`` statement, which passes ``in_block=True``, always gets `Misuse`.
     """
     held = session.held_leases
     own = held.leases(spec.key)
@@ -106,13 +109,13 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
         return spec.strategy
     if other_side and spec.weight == 1:
         way_out = (
-            "for writing, and would wait for itself: do not acquire the read lock, since the write lock already "
-            "allows reading"
+            "for writing, and would wait for itself if it also asked for the read lock: skip the read lock, "
+            "since the write lock already allows reading"
         )
     elif other_side:
         way_out = (
-            "for reading, and would wait for itself: release the read lock, acquire the write lock, and then "
-            "read your data again"
+            "for reading, and would wait for itself if it also asked for the write lock: release the read "
+            "lock, acquire the write lock, and then read your data again"
         )
     elif (len(own) + 1) * spec.weight > spec.turnstile.capacity:
         way_out = "and would wait for itself: release it first; reentrant=True allows acquiring it again"
@@ -123,9 +126,10 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
 
 
 class _ReadAgain:
-    """An acquisition strategy for a thread or task that asks for a read lock that it already holds.
+    """A strategy for acquiring a read lock that the calling thread or task already holds.
 
-    The strategy tries once and never waits. It raises `Misuse` if a writer is already waiting for the lock.
+    The strategy tries once, and succeeds if no writer is waiting. Otherwise it raises `Misuse`, because the caller and
+    the writer would wait for each other.
     """
 
     # The caller already holds the read lock, so a waiting writer is waiting for the caller. Queueing behind
@@ -135,8 +139,8 @@ class _ReadAgain:
         if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is not State.ADMITTED:
             raise Misuse(
                 f"this thread or task already holds {claim_state.turnstile.address} for reading, and a writer "
-                "waits for it, so a second read lock would deadlock; create the lock with reentrant=True to "
-                "reuse the first one"
+                "is waiting, so acquiring the read lock again would deadlock; create the lock with "
+                "reentrant=True to allow nested reads"
             )
 
 

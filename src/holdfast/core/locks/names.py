@@ -103,8 +103,8 @@ def call_namer(name: str, function: Callable[..., Any]) -> Callable[..., str] | 
         for root, field in roots.items():
             if root not in arguments:
                 raise Misuse(
-                    f"the placeholder {{{field}}} in the lock name {name!r} matches no argument of this call of "
-                    f"{_title(called)}"
+                    f"{_title(called)} was called without an argument for the placeholder {{{field}}} in the "
+                    f"lock name {name!r}"
                 )
         try:
             filled = name.format_map(arguments)

@@ -40,11 +40,13 @@ class StickyLeases:
         self._kept: dict[str, KeptLease] = {}
 
     def reuse(self, use: StickyUse, spec: LockSpec) -> bool:
-        """Try to acquire the lock ``spec`` without a round trip, by reusing a lease that this client
-        kept after its last release.
+        """Try to acquire the sticky lock ``spec`` without contacting the server, and return whether that succeeded.
 
-        ``use`` is a new object that will track this acquisition. Return True on success. Return False if there is no
-        idle lease with enough time left, or if it is another client's turn.
+        When the application releases a sticky lock, the client still holds the lease on the server. This method reuses
+        that lease. It fails if the lease is missing, in use or close to expiry. It also fails if the client must now
+        let another client have the lock.
+
+        ``use`` is a new object that will track this acquisition.
         """
         with self.session.mutex:
             kept = self._kept.get(spec.key)
@@ -65,10 +67,13 @@ class StickyLeases:
         return True
 
     async def acquire(self, use: StickyUse, spec: LockSpec, timeout_s: float | None) -> None:
-        """Acquire the lock ``spec``, reusing the lease that this client cached after its last release if possible.
+        """Acquire the sticky lock ``spec``. First wait until no other thread or task of this client is using it.
 
-        The caller first waits for other threads or tasks of this client to release the lock. ``use`` is a new object
-        that will track this acquisition. Raises `AcquireTimeout`, `Unavailable` or `Misuse`.
+        When the application releases a sticky lock, the client still holds the lease on the server. This method reuses
+        that lease if it can, and otherwise gets a new one.
+
+        The argument ``use`` is a new object that will track this acquisition. Raises `AcquireTimeout`,
+        `Unavailable` or `Misuse`.
         """
         check_timeout(timeout_s)
         deadline = NEVER_S if timeout_s is None else self.now() + timeout_s

@@ -18,10 +18,11 @@ from ..claim_state import ClaimState
 from ..session import Session
 
 CROWD = 16
-"""The number of held or awaited locks at which a client subscribes to "lock granted" notifications in advance.
+"""A client that holds or waits for this many locks subscribes to "lock granted" notifications
+before it queues for another.
 
-Normally a client subscribes only after it has had to queue for a lock. It must then ask the server about all its
-pending lock requests, in case it missed a notification. With many locks, that is costly.
+A client with fewer locks queues first and subscribes afterwards. It can miss a notification that way, so it has to
+recheck all its pending lock requests. With many locks, the recheck would be costly.
 """
 
 
@@ -40,9 +41,11 @@ class Queue:
     """The default strategy for waiting for a lock: join a first-come, first-served queue on the
     server, and sleep until woken.
 
-    Passing the lock to the next client costs two server commands, one wake-up and 0.4 ms of processor time. That cost
-    does not depend on the length of the queue. A waiting client renews its queue entry three times per lease TTL, to
-    keep the entry from expiring. Waiting uses 0.01 % of a core.
+    A release wakes only the next client, so its cost does not depend on the length of the queue. A waiting client
+    renews its queue entry three times per lease TTL, to keep the entry from expiring.
+
+    In holdfast's benchmark on Redis, passing the lock on took two server commands and about 0.4 ms of processor time. A
+    waiting client used 0.01 % of a core.
     """
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
@@ -149,9 +152,10 @@ class Backoff:
 
     The upper limit of a pause starts at ``first_s`` seconds, and doubles until it reaches ``most_s``.
 
-    Compared with polling (`Poll`), it uses half the processor time and gives a higher throughput. But waiting in a
-    queue (`Queue`) gives ten times the throughput. Backoff is also the least fair strategy: a client that has waited
-    long makes long pauses, so newer clients overtake it.
+    Backoff is the least fair strategy. A client that has waited long makes long pauses, so newer clients overtake it.
+
+    In holdfast's benchmark of one contended lock, `Backoff` had a higher throughput than `Poll`, and used half the
+    processor time. But `Queue` had ten times the throughput of `Backoff`.
     """
 
     first_s: float = 0.005

@@ -257,10 +257,13 @@ class Assigner(PartitionObserver):
 
 
 async def rebalance(session: Session, turnstile: Turnstile, ttl_s: float) -> Assignment:
-    """Redistribute all partitions among the processes that are running now, and return the new assignment.
+    """Redistribute a workload's partitions among the processes that are running now, and return the new assignment.
 
-    ``turnstile`` identifies the group of processes that share the partitions. Partitions that were reserved for a
-    restarting process are given to others. A process may also get partitions again that it had refused with `decline`.
+    Normally, a process that has left can have its partitions reserved while it restarts. A process can also refuse
+    certain partitions. This function cancels all such reservations and refusals.
+
+    ``turnstile`` identifies the group of processes. The change is made under a lock, and
+    ``ttl_s`` limits that lock's TTL.
     """
 
     def reset(known: Assignment) -> Assignment:
@@ -278,13 +281,14 @@ async def prefer(
     change: Callable[[Preference], Preference],
     why: str,
 ) -> Assignment:
-    """Change which or how many partitions one process wants. Reassign the partitions accordingly, and
-    return the new assignment.
+    """Update one process's `Preference`, reassign the workload's partitions accordingly, and return the new assignment.
+
+    A preference says how large a share the process wants, and which partitions it refuses.
 
     - ``turnstile`` identifies the group of processes that share the partitions.
     - ``ttl_s`` is an upper limit for the TTL of the lock that this function takes to make the change.
-    - ``last`` is the process's last known `Preference`. It is used if the server has none stored.
-    - ``change`` takes the old `Preference` and returns the new one.
+    - ``last`` is the process's last known preference. It is used if the server has none stored.
+    - ``change`` takes the old preference and returns the new one.
     - ``why`` is the reason to record in the history of reassignments.
     """
 

@@ -18,9 +18,10 @@ from .worker import NOBODY, Worker
 UNEVEN, EVEN = 1.25, 1.05
 """The thresholds at which load balancing starts (``UNEVEN``) and stops (``EVEN``) moving partitions between workers.
 
-Each is a ratio: the load of a busy worker, divided by the load that another would have after taking one of its
-partitions. Both loads are per unit of weight. The gap between the thresholds keeps small swings in load from moving
-partitions back and forth.
+Suppose that a partition could move from worker A to worker B. Divide A's load before the move by B's load after it.
+That ratio is compared with the thresholds. Loads are measured relative to each worker's weight.
+
+The gap between the thresholds keeps small swings in load from moving partitions back and forth.
 """
 
 NEARLY_ALONE = 1.1
@@ -43,17 +44,17 @@ def balance(
     refusals: Refusals,
     loads: Sequence[float | None],
 ) -> list[int]:
-    """Assign partitions to ``workers`` so that each worker's load is proportional to its ``weight`` field. Move as
+    """Assign partitions to ``workers`` so that each worker's load is proportional to its weight. Move as
     few partitions as possible.
 
-    Return the new owner of each partition, as an index into ``workers``. A worker with an empty ``id`` is temporarily
-    absent. It keeps its partitions, but gets no new ones.
+    Return a list with the new owner of each partition. An owner is an index into ``workers``.
 
-    - ``current`` gives the present owner of each partition, in the same form as the result.
-    - ``former_zones`` gives the availability zone of each partition's last owner. A new owner
-      in that zone is preferred.
+    - ``current`` lists the present owner of each partition.
+    - ``former_zones`` lists the availability zone of each partition's last owner. That zone is preferred.
     - ``refusals`` maps a partition to the workers that must not get it.
-    - ``loads`` gives each partition's load, or None where it is unknown. At least one load must be above 0.
+    - ``loads`` lists each partition's load, or None where it is unknown. At least one load must be above 0.
+
+    A worker that is away, for example to restart, has an empty ``id``. It keeps its partitions, but gets no new ones.
     """
     sizes = counted(loads)
     places = [NOBODY if place in refusals.get(at, ()) else place for at, place in enumerate(current)]
@@ -127,9 +128,8 @@ class _Fleet:
         return any(self._best_move(giver, UNEVEN) for giver in self._weights)
 
     def even_out(self) -> None:
-        """Move partitions from busy workers to less busy ones.
-
-        Stop when every further move would leave the receiving worker nearly as busy as the giving one was, or busier.
+        """Move partitions from busy workers to less busy ones, until no move would make the
+        load noticeably more even.
         """
         has_moved = True
         # Repeat until a whole pass moves nothing, because one move can make another worthwhile for a
@@ -148,9 +148,9 @@ class _Fleet:
     def _best_move(self, giver: int, margin: float) -> tuple[int, int] | None:
         """Choose a partition to move from the worker ``giver`` to the least busy worker that can take it.
 
-        Return ``(partition, taker)``, or None if no move helps enough. ``margin`` says how much is enough. For
-        example, with 1.25, the giver's old load must be more than 1.25 times the taker's new load. Loads are compared
-        per unit of a worker's weight.
+        Return ``(partition, receiving worker)``, or None if no move helps enough. A move helps enough if the
+        receiver's load stays below the giver's present load divided by ``margin``. Loads are measured
+        relative to each worker's weight.
         """
         owned, level, weight = self._owned[giver], self._levels[giver], self._weights[giver]
         limit = level / margin

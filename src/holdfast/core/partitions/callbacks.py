@@ -79,8 +79,8 @@ class PartitionCallbacks(Generic[L]):
         self._on_revoked = on_revoked
         self._wake = wake
         self._waiting: deque[HeldPartition[L]] = deque()
-        # Maps each partition whose callback is running to the time at which that callback started. No new callback
-        # starts while this dict has `MAX_RUNNING` entries. So slow callbacks are dropped from it, to make room.
+        # Maps partitions to the start times of their running callbacks. At most `MAX_RUNNING` callbacks are listed, and
+        # further ones must wait. After `SLOW_S` seconds a callback is removed from this dict, but it keeps running.
         self._running: dict[HeldPartition[L], float] = {}
         self._finished: deque[HeldPartition[L]] = deque()
         self._stream: deque[tuple[HeldPartition[L], PartitionEvent[L]]] | None = None
@@ -128,8 +128,8 @@ class PartitionCallbacks(Generic[L]):
 
     @property
     def check_at(self) -> float:
-        # The result is the time at which a queued callback can next get a slot. Only `MAX_RUNNING` callbacks may run at
-        # once, but the oldest one gives up its slot after `SLOW_S` seconds.
+        # Return the time by which a waiting callback can start. The number of concurrent callbacks is limited, but
+        # those that have run for `SLOW_S` seconds do not count towards the limit.
         return next(iter(self._running.values())) + SLOW_S if self._waiting and self._running else NEVER_S
 
     def forget(self, held: HeldPartition[L]) -> None:
@@ -138,9 +138,9 @@ class PartitionCallbacks(Generic[L]):
             self._waiting.remove(held)
 
     def leave(self) -> None:
-        # Before this process leaves its group, it waits for the application's `for` loop over `events()` to handle
-        # each revoked partition. That would deadlock if the loop's own body called `leave`. Detect that case, so that
-        # we do not wait for the loop.
+        # The application may call `leave` from inside its own `for` loop over `events()`. Leaving normally waits for
+        # that loop to handle the remaining events, which would then deadlock. So note whether the caller is the thread
+        # or task that runs the loop.
         self._reader_left = self._reader is self._runtime.local_values()
 
     def close(self) -> None:

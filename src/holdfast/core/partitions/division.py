@@ -30,12 +30,13 @@ def share_out(
 
     - ``current`` gives the present owner of each partition.
     - ``former_zones`` gives each partition's last availability zone. A partition that moves stays there if possible.
-    - ``refusals`` maps a partition to the workers that must not get it. If that is all live workers, it gets no owner.
+    - ``refusals`` maps a partition to the workers that must not get it.
+
+    A partition that every live worker refuses gets no owner.
     """
     places = _divide(current, former_zones, workers, refusals or {})
-    # If some workers refuse certain partitions, one pass may not give a stable result. Other workers end up with extra
-    # partitions, and that changes how the next pass rounds the shares. Repeat until nothing moves, or the next
-    # rebalancing would move partitions needlessly.
+    # When workers refuse certain partitions, running `_divide` on its own result can move more partitions. The next
+    # rebalancing would then make those moves for no reason. So repeat the division now, until the result is stable.
     for _ in range(MOST_REPEATS if refusals else 0):
         before, places = places, _divide(places, former_zones, workers, refusals or {})
         if places == before:
@@ -92,8 +93,8 @@ def _place_refused(
 
     ``present`` lists the live processes. ``refusals`` maps a partition to the processes that refuse it.
     """
-    # All processes that accept this partition may already have their full share. Then one of them takes it anyway, and
-    # gives one of its other partitions to a process that has too few.
+    # Give the partition to a process that does not refuse it, even if that process already has enough partitions. To
+    # make up for the excess, try to move some other partition to a process that has too few.
     able = [number for number in present if number not in refusals[partition]]
     heir = max(able, key=free.__getitem__)
     places[partition] = heir

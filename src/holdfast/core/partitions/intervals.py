@@ -13,21 +13,21 @@ from __future__ import annotations
 from ..groups.watch import LOOK_S
 
 RANK_S, RANKS = 0.3, 5
-"""The delays that decide which process reassigns the partitions when a process joins or leaves their group.
+"""Settings for who reassigns a workload's partitions after a process has joined or left.
 
-The oldest process does it at once. The next ``RANKS`` processes are fallbacks, and step in ``RANK_S`` seconds apart
-if nobody has done it yet.
+The oldest process does it immediately. The next ``RANKS`` processes are backups, in case nobody before them acts. Each
+backup waits ``RANK_S`` seconds longer than the one before it.
 """
 
 JUNIOR_S = 0.1
-"""The delay, in seconds, between the later fallback processes for reassigning partitions.
+"""In a large group, how many seconds longer each process waits than the one before it to reassign partitions.
 
-If the oldest process in the group fails to reassign the partitions, the others step in one by one. The first ``RANKS``
-of them do so ``RANK_S`` seconds apart. All later ones use this shorter step.
+When a process joins or leaves, the oldest process should reassign the group's partitions. In case it does not, all
+others line up by age, each with a longer delay. This small increment applies to all but the first few in that line.
 """
 
 SENIORS = 2
-"""How many processes fetch their group's member list at once when a process joins or leaves.
+"""How many processes fetch their group's member list without delay when a process joins or leaves.
 
 The oldest processes have this job, since they are the first in line to reassign the group's partitions.
 """
@@ -63,11 +63,11 @@ delay lets one read cover both.
 """
 
 LISTS_PER_S, READS_PER_S = 10.0, 50.0
-"""Target polling rates, per second, for a whole group of processes that share partitions. They poll in
+"""How many polls per second a group of processes should make in total, summed over all processes. They poll in
 case a notification was lost.
 
-``LISTS_PER_S`` applies to fetching the group's member list. ``READS_PER_S`` applies to
-reading who owns which partition.
+``LISTS_PER_S`` is for fetching the group's member list. ``READS_PER_S`` is for reading which process owns which
+partition of the workload.
 """
 
 REPORT_S, REPORTS_PER_S = 5.0, 1.0

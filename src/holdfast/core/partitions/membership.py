@@ -132,8 +132,8 @@ def member_info(name: str | None, weight: int, zone: str, grace_s: float, payloa
         raise Misuse(f"grace_s must be from 0 to 86400 seconds (a day), not {shown(grace_s)}")
     if grace_s and name is None:
         raise Misuse(
-            "grace_s needs name= as well, so that a restarted process can be recognised and get its "
-            "partitions back: pass the same name at every start"
+            "grace_s needs name=: to get its partitions back within grace_s seconds of stopping, a process "
+            "must restart under the same name"
         )
     return MemberInfo(name or "", weight, zone, grace_s, payload)
 
@@ -251,9 +251,9 @@ class Membership:
         """Announce that this process is leaving the group that shares a workload, so that its partitions are
         reassigned to other processes.
         """
-        # Do not simply delete our entry in the group; replace it with a placeholder that does not count as a member. We
-        # may still be working on partitions. If the group became empty, the server would let a process join with a
-        # different number of partitions.
+        # Replace our entry in the group with a placeholder that does not count as a member. While the group has any
+        # entry, the server rejects processes that use a different number of partitions. We need that protection until
+        # we have stopped working on our partitions.
         if self._claim_state is None or self._claim_state.ended:
             return
         info = self._info._replace(name=self.worker, payload=b"")

@@ -110,7 +110,7 @@ class PartitionObserver:
         # infinity (`NEVER_S`) while the assignment is up to date.
         self._outdated_since = NEVER_S
         self._noticed = 0.0
-        # Whether all processes that were assigned partitions have left, or none was assigned any yet.
+        # True if the stored assignment of partitions lists none of the processes that are running now.
         self._has_no_live_owner = True
         self._away_since: dict[str, float] = {}
         self._ends: dict[str, float] = {}
@@ -130,11 +130,12 @@ class PartitionObserver:
         self._list_at = self._read_at = 0.0
 
     def on_signal(self, address: str) -> None:
-        """Handle a change notification from the server, by scheduling a read of the data that has changed.
+        """Handle the server's notification that something has changed in a group of processes that
+        share a workload's partitions.
 
-        ``address`` says what the notification is about. If it names the lock that guards the
-        reassignment of partitions, read who owns each partition now. Otherwise a process has joined or
-        left the group, so read the member list.
+        ``address`` is the name of the thing that changed. If it is the lock under which partitions are
+        reassigned, schedule a read of their new owners. Otherwise a process has joined or left, so schedule
+        a read of the member list.
         """
         now = self._session.runtime.now()
         if address == self._lock.address:
@@ -145,9 +146,9 @@ class PartitionObserver:
         self._backup_at = min(self._backup_at, max(now + delay_s, self._listed_at + intervals.pause_s(self._members)))
 
     async def look(self) -> None:
-        """Poll the server to learn which processes share the workload, and which process owns each partition.
+        """Poll the server for the list of processes that share the workload, and for the owner of each partition.
 
-        Each of the two has its own polling schedule, and is read only when its time has come.
+        The process list and the owners have separate polling schedules. Only what is due is read.
         """
         session, now = self._session, self._session.runtime.now()
         if not self._watching:
@@ -237,11 +238,11 @@ class PartitionObserver:
         self._away_since = {worker.name: self._away_since.get(worker.name, now) for worker in assignment.away()}
 
     def remember_preference(self, assignment: Assignment) -> None:
-        """Copy this process's preferences out of ``assignment``, the table of partition owners
-        that is stored on the server.
+        """Save this process's preferences from ``assignment`` in ``self.preference``, so that they can be
+        restored if the server loses them.
 
-        The preferences say how large a share the process wants, and which partitions it refuses. Do nothing if the
-        table does not list this process.
+        ``assignment`` is the server's table of which process owns which partition. The preferences say how large a
+        share the process wants, and which partitions it refuses. Do nothing if the table does not list this process.
         """
         if not any(worker.id == self.member_id for worker in assignment.workers):
             return

@@ -47,16 +47,16 @@ class PreferenceWriter:
     def due_at(self) -> float:
         """The next time at which this process must tell the server which partitions it is willing to own.
 
-        That is right now if the server has lost this information. Otherwise it depends on partitions that the process
-        has declined for a limited time: an update is due when the first such time runs out.
+        A process can refuse a partition for a limited time, so an update is due when the next refusal expires. If the
+        server has lost the process's preferences, an update is due immediately.
         """
         return 0.0 if self._assigner.preference_is_missing else min(list(self._accept_at.values()), default=NEVER_S)
 
     async def decline(self, partition: int, for_s: float | None, why: str) -> None:
         """Record on the server that ``partition`` must not be assigned to this process for ``for_s`` seconds.
 
-        If ``for_s`` is None, this lasts until the process stops sharing the workload. ``why`` is a reason to show in
-        the history of reassignments.
+        If ``for_s`` is None, the refusal lasts until this process leaves the group of workers. ``why`` is a reason to
+        show in the history of reassignments.
         """
         if for_s is not None and not 0 < for_s < NEVER_S:
             raise Misuse(
@@ -71,17 +71,15 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.declining(partition), reason)
         finally:
             self._declining.discard(partition)
-            # `_accept_at` says when to stop refusing the partition. If that time came during the write
-            # above, `accept_due` may already have deleted the entry. Put it back, or this process would
-            # refuse the partition for ever.
+            # A very short refusal can expire while `_write` is still running, and `accept_due` then deletes its end
+            # time. Restore the end time, or this process would refuse the partition for ever.
             self._accept_at.setdefault(partition, accept_at)
 
     async def decline_released(self, partition: int) -> None:
-        """Decline ``partition`` for `RELEASED_S` seconds, because the application has released
-        its lease on that partition.
+        """Keep ``partition`` from being assigned to this process for the next `RELEASED_S` seconds.
 
-        Otherwise this process would get the partition straight back. Do nothing if the application has already
-        declined the partition itself.
+        Call this method when the application has released its lease on the partition. The pause stops the partition
+        from coming straight back. Do nothing if the application has already refused the partition by calling `decline`.
         """
         if partition not in self._declining and partition not in self._assigner.preference.declined:
             await self.decline(partition, RELEASED_S, "its lease was released")
@@ -102,24 +100,27 @@ class PreferenceWriter:
         has_new_id = not assigner.preference.is_empty and assigner.preference.member != member_id
         if has_new_id or assigner.preference_is_missing:
             await self._write(
-                lambda preference: preference, "still has the same weight, and still declines the same partitions"
+                lambda preference: preference, "sent its partition preferences again, because the server had lost them"
             )
-            # Treat this process's weight and declined partitions as saved, even if the write did not store
-            # them. A process is left out of the stored assignment if another one has the same name.
-            # Retrying would then never end.
+            # Mark our preferences as saved, without checking that the server now has them. If another process
+            # has the same name as this one, the server may never store them. A check would then make us
+            # repeat the write for ever.
             assigner.preference, assigner.preference_is_missing = assigner.preference._replace(member=member_id), False
             assigner.invalidate()
 
     async def accept_due(self) -> None:
-        """Let this process be given partitions again after a temporary `decline` has run out."""
+        """Tell the server that this process no longer refuses certain partitions.
+
+        A process can refuse a partition for a limited time. This method withdraws the refusals whose time is up.
+        """
         now = self._session.runtime.now()
         if due := [partition for partition, at in list(self._accept_at.items()) if at <= now]:
             why = f"accepts partition {', '.join(map(str, due))} again"
             await self._write(lambda preference: preference.accepting(due), why)
             for partition in due:
                 if self._accept_at[partition] <= now:
-                    # The refusal of this partition has run out, so delete its end time. The `if` is needed because the
-                    # application may have declined the partition again during the write above.
+                    # The application may have called `decline` again during the write above, and set a later time in
+                    # `_accept_at`. The `if` keeps us from deleting that new time.
                     del self._accept_at[partition]
 
     async def _write(self, change: Callable[[Preference], Preference], what: str) -> None:
@@ -132,8 +133,8 @@ class PreferenceWriter:
         member_id, name = self._membership.id, self._membership.worker
         if not member_id:
             raise LeaseLost(
-                "this process is no longer a member of the group that shares "
-                f"partitions({self._turnstile.name!r}), so it cannot change which partitions it gets"
+                f"this process is no longer a member of the partition group {self._turnstile.name!r}, so it "
+                "cannot change which partitions it gets"
             )
         why = f"{self._session.owner if name == member_id else name} {what}"
         last = self._assigner.preference._replace(member=member_id)

@@ -140,8 +140,8 @@ class ShareBase(Generic[L]):
     def _refuse_stopped(self) -> None:
         if self._stopping:
             raise LeaseLost(
-                "this process is no longer a member of the group that shares "
-                f"partitions({self._turnstile.name!r}); call join() to get partitions again"
+                f"this process is no longer a member of the partition group {self._turnstile.name!r}; call "
+                "join() to get partitions again"
             )
 
     async def wait_change(self, until: float) -> bool:
@@ -346,8 +346,9 @@ class ShareBase(Generic[L]):
         for held in self._held.values():
             if now >= held.release_by and held not in going:
                 log.error(
-                    "partition %d of %s is handed over to its next owner: the application has not finished "
-                    "with it within %g s, and can no longer save checkpoints for it",
+                    "partition %d of %s is handed over to its next owner by force, because the application "
+                    "did not give it up within %g s; this process can no longer save the partition's "
+                    "checkpoints",
                     held.partition,
                     self._turnstile.name,
                     self._revoke_timeout_s,

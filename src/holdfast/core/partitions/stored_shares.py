@@ -5,9 +5,10 @@ change, the cost would grow with the square of the number of processes. So the r
 Each entry lists the partitions of a few processes.
 
 Older releases of holdfast update the record but not these entries, so the entries can be outdated. Readers detect that
-from the record's version number. It rises by one whenever the record is written or opened for writing. The entry `HEAD`
-holds the version from just before the entries were written. For example, if `HEAD` says 7, the entries are valid at
-version 8, but may be outdated from version 9 on.
+from the record's version number, which rises by one whenever the record is written or opened for writing.
+
+A writer saves the version that it started from, say 7, in the entry `HEAD`. Its own write raises the version to 8. A
+reader that finds a version above 8 does not trust the entries.
 """
 
 from __future__ import annotations
@@ -29,10 +30,10 @@ bucket that lists its partitions.
 
 
 class StoredShare(NamedTuple):
-    """What one process reads from the server instead of the whole assignment of partitions.
+    """One process's part of the assignment of partitions, as read from the server.
 
-    It contains the partitions that the process should own. It also gives the process's position in the order of
-    joining, which decides how soon it steps in to reassign partitions.
+    It lists the partitions that the process should own. It also says how many of the other processes joined earlier.
+    Those processes get the first chance to reassign partitions when the group changes.
     """
 
     # `members` is the number of processes that share the partitions. `rank` is the position of this process among them
@@ -69,10 +70,10 @@ def keys_of(member_id: str) -> list[str]:
 
 
 def share_in(snapshot: CellSnapshot, member_id: str) -> StoredShare | None:
-    """Return the partitions that are assigned to the process ``member_id``, as a `StoredShare`.
+    """Return which partitions are assigned to the process ``member_id``, according to ``snapshot``.
 
-    ``snapshot`` is the server's reply to a read of the keys ``keys_of(member_id)``. Return None if those entries are
-    missing or outdated. The caller must then read the assignment for all processes instead.
+    ``snapshot`` is the server's reply to a read of the keys ``keys_of(member_id)``. Return None if the data under those
+    keys is missing or outdated. The caller must then read the assignment for all processes instead.
     """
     about, part = (snapshot.entries.get(key) for key in keys_of(member_id))
     if about is None or part is None:

@@ -48,9 +48,12 @@ class TransferTracker:
     def follow(self, opening: CellOpening, assignment: Assignment, moved: Sequence[int], has_shares: bool) -> None:
         """Start measuring how long the partitions in ``moved`` take to reach their new owner processes.
 
-        ``assignment`` says which process should own each partition. When the last partition arrives, the time is added
-        to the assignment's history on the server. ``opening`` grants write access for that update. ``has_shares`` is
-        true if the server also stores a separate list of partitions for each process.
+        ``assignment`` says which process should own each partition. When the last partition arrives, the time is saved
+        in the assignment's history on the server.
+
+        ``opening`` is the handle through which that write is made, and carries a fencing token. ``has_shares``
+        says whether the server also keeps a list of partitions for each process. If so, the write must mark
+        those lists as still valid.
         """
         self._made, self._moving, self._has_shares = (opening, assignment), set(moved), has_shares
         self._since = self._session.runtime.now()

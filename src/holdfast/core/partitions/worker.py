@@ -49,8 +49,8 @@ class Preference(NamedTuple):
 
     @property
     def is_empty(self) -> bool:
-        """Whether this preference asks for nothing: it neither sets the size of the process's share
-        nor refuses any partition.
+        """Whether a process has left its preferences for partitions at their defaults: it has set no ``weight``,
+        and refuses no partitions.
         """
         return self.weight is None and not self.declined
 

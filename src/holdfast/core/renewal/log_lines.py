@@ -19,9 +19,10 @@ NAMED = 3
 """How many locks a log line names. The others are counted."""
 
 REASONS = 3
-"""The maximum number of log lines for one kind of warning, such as "renewal failed", each time the buffer is flushed.
+"""The maximum number of log lines in one batch of similar warnings about locks, such as "renewal failed".
 
-Each distinct cause gets its own line. If there are more causes, the remaining locks are listed under the first cause.
+Each line gives one cause, and names the locks that it affected. Once this limit is reached, locks with any other cause
+are added to the first line.
 """
 
 

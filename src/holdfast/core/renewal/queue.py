@@ -33,10 +33,9 @@ LEAST_CALL_S = 0.05
 """The shortest timeout of a call that renews leases."""
 
 ALIKE = 1.25
-"""The limit on how different two leases may be and still be renewed in one request.
+"""Two leases are renewed in one request only if their remaining times differ by at most about this factor.
 
-One lease may have at most about this many times as much time left as the other. That way, the
-request's timeout suits both.
+The request has a single timeout, which must suit both leases.
 """
 
 

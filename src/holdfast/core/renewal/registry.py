@@ -140,7 +140,8 @@ class ClaimRegistry(ABC):
             claim_state.report("unsure", str(error))
         if claim_state.ends_when_unsure and claim_state.admitted and claim_state.claim.id in self.claim_states:
             self.lose(
-                claim_state, f"a renewal failed, and on_unsure='stop' ends the leadership when that happens: {error}"
+                claim_state,
+                (f"a renewal failed ({error}), and on_unsure='stop' ends the leadership after any failed renewal"),
             )
             self.release_later(claim_state, self.runtime.now())
 

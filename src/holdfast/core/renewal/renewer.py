@@ -239,9 +239,9 @@ class Renewer(ClaimRegistry):
         refuses to acquire more locks.
         """
         return (
-            f"renewals are late: this client holds or waits for {len(self.claim_states):,} locks on "
-            f"{self.engine.capabilities.engine}, and takes no more until it has caught up; hold fewer, or "
-            "give them a longer ttl_s"
+            f"renewals are late: this client cannot keep up with renewing the {len(self.claim_states):,} "
+            f"locks that it holds or waits for on {self.engine.capabilities.engine}. It takes no more locks "
+            "for now; hold fewer, or give them a longer ttl_s"
         )
 
     # The following methods release leases whose objects were garbage-collected while the lock was still held.
@@ -249,9 +249,8 @@ class Renewer(ClaimRegistry):
     def orphan(self, claim_state: ClaimState | None, leave: Callable[[], object] | None = None) -> None:
         """Release a lease in the background, because the application's lease object was garbage-collected.
 
-        ``leave`` is given for a sticky lock, whose lease the client can keep for later acquisitions. It is a callback
-        that ends the abandoned acquisition. If it returns None, nothing has to be released on the server. Otherwise the
-        lease is released as usual.
+        A sticky lock keeps its lease for later acquisitions, and passes the callback ``leave``. The callback runs
+        first, and frees the lock within this client. If it returns None, nothing is released on the server.
         """
         self._orphans.append((claim_state, leave))
         self._mailbox.post(Signal(model.NUDGE))
@@ -272,8 +271,8 @@ class Renewer(ClaimRegistry):
         others = f", nor were those on {some_of(addresses[1:])}" if len(addresses) > 1 else ""
         try:
             warnings.warn(
-                f"a lease on {addresses[0]} was never released{others}; holdfast releases such leases when they "
-                "are garbage-collected",
+                f"a lease on {addresses[0]} was never released{others}; holdfast cleans up such leases at "
+                "garbage collection, but your code should call release() or use a 'with' block",
                 ResourceWarning,
                 stacklevel=2,
             )

@@ -45,7 +45,9 @@ class RenewalSchedule:
         return NEVER_S
 
     def add(self, claim_states: Iterable[ClaimState]) -> None:
-        """Schedule the next renewal or release of each lease in ``claim_states``."""
+        """Add the leases ``claim_states`` to the schedule. Each lease's ``wake_at`` says when it next needs
+        to be renewed or released.
+        """
         times: dict[float, list[ClaimState]] = {}
         for claim_state in claim_states:
             at = claim_state.wake_at

@@ -25,7 +25,10 @@ class CellHead(NamedTuple):
 
 
 class CellPut(NamedTuple):
-    """The decision on a request to write a lock-protected value: what to reply, and what the backend must now store."""
+    """The result of `put`, which handles a request to write a lock-protected value.
+
+    It has the reply for the writer, and the data that the backend must now store.
+    """
 
     reply: CellReply
     # The protected value after the write, with its version and fencing token. None if there is nothing to store.
@@ -67,12 +70,15 @@ def put(
     """Decide whether to accept a write to a lock-protected value. Return the reply for the writer,
     and the new state to store.
 
-    ``head`` is the stored value with its metadata, and ``entries`` are the extra key-value pairs stored with it. The
-    writer wants to store ``value``, unless that is None, and to apply ``changes`` to the pairs.
+    - ``head`` is the stored value with its version, and the fencing token that may write it.
+    - ``entries`` are the extra key-value pairs that are stored with the value.
+    - ``fence`` has the writer's fencing token. The write is refused if it differs from the stored one.
+    - ``version`` is the version that the writer expects. The write is refused if it differs from the stored one.
+    - ``op_id`` identifies the write. A retry with the same id gets the earlier reply again.
+    - ``value`` is the new value, or None to keep the old one.
+    - ``changes`` are the updates to ``entries``.
 
-    A lock's holder registers its fencing token in ``head`` before it writes. So the write is refused unless
-    ``fence``, which has the writer's token, and ``version`` both equal those in ``head``. A retry with the same
-    ``op_id`` gets the earlier reply again.
+    Even a higher token is refused, because a new lock holder must register its token before it writes.
     """
     if head is None:
         return CellPut(CellReply(False))

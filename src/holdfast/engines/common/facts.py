@@ -46,8 +46,9 @@ class NodeFacts:
     trips_s: Sequence[float] = ()
     """How long each measured round trip took."""
     pairs_s: Sequence[float] = ()
-    """Timings, in seconds, that estimate how long it takes to acquire and release a free lock. Each is measured with
-    two read-only calls of about the same size as the real ones.
+    """Samples of roughly how many seconds it takes to acquire and release a free lock.
+
+    No lock is really taken. Each sample times two read-only calls that imitate the real requests in size.
     """
     trouble: str = ""
     """Why the server could not be reached, if it could not."""
@@ -84,8 +85,9 @@ class EngineFacts:
     least_ttl_s: float = 0.0
     most_ttl_s: float | None = None
     access: ServerAccess | None = None
-    """The servers' hosts, and how secure the network connection to them is. None if a file or a Unix socket is
-    used instead of a network.
+    """The servers' host names, and how secure the connection to them is.
+
+    None if the backend uses no network, as with a SQLite file or a Unix socket.
     """
 
 

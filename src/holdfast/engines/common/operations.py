@@ -92,9 +92,10 @@ class ParallelOperations:
         self._advance([(index, None) for index in range(len(self._operations))])
 
     def receive(self, replies: list[Any]) -> None:
-        """Take the ``replies`` to one batch of requests, and resume each generator that contributed to the batch.
+        """Pass ``replies`` to this group's generators, and resume them.
 
-        Each generator gets only the replies to its own requests.
+        The generators' requests were sent as one batch, and ``replies`` answers the whole batch. Each generator gets
+        only the replies to its own requests.
         """
         shares: list[tuple[int, list[Any] | None]] = []
         start = 0

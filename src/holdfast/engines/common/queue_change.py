@@ -18,9 +18,10 @@ from ...model import NEVER_S, Claim, ClaimStatus, ClaimView, Listed, Signal, Sna
 
 
 class QueueTime(NamedTuple):
-    """The clock readings for one update of a lock's queue.
+    """The current time, in the three forms that an update of a lock's queue needs.
 
-    They decide which leases have expired and when new ones start. New fencing tokens are also based on a timestamp.
+    ``now`` is for deciding which leases have expired. ``leases_from`` is the start time for new leases. The two differ
+    if the exact time is uncertain. ``token_us`` is the timestamp from which new fencing tokens are derived.
     """
 
     # Leases that ended by this time count as expired. If the current time is uncertain, this is its earliest estimate.

@@ -25,8 +25,9 @@ CELL_KNOWN_S = 1.0
 """For how many seconds a client relies on its cached copy of a stored value. After that, it reads the
 value again before writing.
 
-A write based on an old copy could end with an unknown outcome. The database keeps only the ids of the last few writes.
-If more have happened, the client cannot tell whether its own was among them.
+If a write seems to fail, the client looks for that write's id in the database, to see whether it succeeded
+after all. But only the last few ids are kept. The older the cached copy, the likelier it is that too many
+writes have happened to be sure.
 """
 
 

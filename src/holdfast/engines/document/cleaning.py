@@ -7,10 +7,10 @@ from __future__ import annotations
 import json
 
 SPARE_S = 86400.0
-"""A safety margin, in seconds, that is added before a database may delete an unused record.
+"""How many extra seconds an unused record is kept before the database may delete it.
 
-Once a lock's record is gone, its next fencing token comes from a clock alone. That token is still higher than the old
-ones, provided that the clock is wrong by less than this margin.
+A lock's record holds its last fencing token. Once the record is gone, the next token is simply the current time. This
+margin keeps that token above the old ones, even if the clock is wrong by up to a day.
 """
 
 

@@ -30,8 +30,8 @@ that can report the time; for others, see `REST_WITHOUT_CLOCK_S`.
 REST_WITHOUT_CLOCK_S = 3600.0
 """How many seconds a lock's queue must stay empty before it is deleted, if the database cannot report the time.
 
-After the deletion, the lock's next fencing token comes from a client's clock. It is still higher than the old tokens if
-the clients' clocks differ by less than this time.
+Fencing tokens are then timestamps from the clients' clocks, and must always rise. Deleting the queue discards the last
+token. The next token is still higher, provided that the clocks differ by less than this time.
 """
 
 
@@ -64,20 +64,21 @@ class DocumentClient:
         """Apply the function ``operate`` to the queue of the lock ``turnstile``, and save the changed queue in the
         database. Return what ``operate`` returned. ``until`` is the deadline.
 
-        There are three keyword options:
+        Pass ``is_urgent=True`` if other clients are waiting for the change. The first few write conflicts are
+        then retried without a pause.
 
-        * ``is_urgent=True`` retries the first few write conflicts without a pause. Use it if other
-        clients wait for the change.
-        * ``told`` is a function that extracts ``{request id: status}`` from the result of ``operate``. This client then
-        monitors those lock requests for changes.
-        * ``marks=True`` also saves when this machine first saw each lease. If the database has no clock, later callers
-        count the lease's duration from that time.
+        Pass ``told`` to have this client monitor lock requests afterwards. It is a function that turns the result of
+        ``operate`` into ``{request id: status}``.
+
+        ``marks=True`` helps to expire leases if the database has no clock. It saves the time at which this machine
+        first saw each lease. Later callers on this machine can tell from that time whether the lease has run out.
         """
         yield from self._documents.prepare(until)
         key = self._key(turnstile)
 
-        # A new queue's first fencing token must come from a clock reading that was taken after the queue was stored.
-        # `timed` is the queue as it was just before this method last read the database's clock.
+        # `timed` is the state that the queue had when this method last read the database's clock, or None before that.
+        # `decide` issues a queue's first fencing token only from this state. The token is a timestamp, and this check
+        # ensures that it is newer than the queue.
         timed: QueueState | None = None
 
         def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, tuple[T] | None]:
@@ -87,9 +88,10 @@ class DocumentClient:
             reply = operate(change, may_be_done)
             is_first_token = change.last_token and not before.last_token
             if is_first_token and self._documents.has_clock and (state is None or state is not timed):
-                # This would be the first fencing token of a new queue. Tokens are timestamps from the database's clock,
-                # and must always rise. Another client may have used and deleted this queue since we last read that
-                # clock. So store only an empty queue for now. The caller then reads the clock again and retries.
+                # This would be the first fencing token of a new queue. Tokens are timestamps, and must always rise. But
+                # since we last read the database's clock, another client may have got a token and deleted the queue
+                # again. So store an empty queue first, then read the clock and retry. If that queue is unchanged on the
+                # retry, nobody got a token in between.
                 return Outcome(before, None)
             if not change.changed and not (marks and self._lacks_marks(before)):
                 return Outcome(state, (reply,))
@@ -120,8 +122,8 @@ class DocumentClient:
             queue = self._queues.queue(key)
             self.news.add(turnstile, told(reply), queue)
             if self._queues.queue(key) is not queue:
-                # Another thread changed the cached queue in the meantime. `self.news` turns changes of the queue into
-                # notifications for this client, so pass it the latest queue.
+                # Another thread has just changed the cached queue. Report the new queue to `self.news`, or this client
+                # could miss a notification.
                 self.news.observe(turnstile, self._queues.queue(key))
         return reply
 
@@ -236,9 +238,9 @@ class DocumentClient:
             return
         if any(one.until > moment.now for one in known.state.tombstones.values()):
             return
-        # Fencing tokens are timestamps in microseconds, and must never decrease. Deleting the queue discards the lock's
-        # last token, so the next one will come from the database's or a client's clock alone. Delete the queue only
-        # when that clock is sure to be past the last token.
+        # Fencing tokens are timestamps in microseconds, and must never decrease. Once the queue is deleted, the
+        # lock's next token is simply the current time. So delete the queue only when the time is certainly
+        # later than its last token.
         if self._documents.has_clock:
             passed_us = moment.now * 1e6
         else:

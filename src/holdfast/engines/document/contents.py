@@ -24,11 +24,14 @@ If the reply to a write is lost, the client looks for its id there to learn whet
 
 
 OBSERVED_TOMBSTONES = 16
-"""How many of a lock's newest tombstones are timed safely even if the clients' clocks disagree.
+"""How many of a lock's tombstones are protected from expiring early when the clients' clocks disagree.
 
-A tombstone records a release for a while, so that a delayed request cannot take the lock again. If the database has no
-clock, each client times the newest tombstones from when it first saw them. Older ones expire at the time that is stored
-with them. Otherwise tombstones would pile up when all clients are short-lived.
+A tombstone is a temporary record of a release. It stops a delayed request from taking the lock again. If the database
+has no clock, its stored expiry time comes from another client, and may be wrong. So for the newest tombstones, each
+client restarts the countdown when it first sees them.
+
+Older tombstones expire at their stored time. Without this limit, they would pile up if no client ran long
+enough to finish a countdown.
 """
 
 
@@ -87,8 +90,8 @@ class Format(NamedTuple, Generic[S]):
     """
 
     dump: Callable[[S, Timing], dict[str, Any]]
-    # `load` takes a document's parsed JSON, the state that was cached before or None, and a `Timing`. It needs the last
-    # two to recognise leases that this client has already seen, and to work out when they expire.
+    # `load` is called as `load(parsed_json, cached_state, timing)`. `cached_state` is the result of an earlier read, or
+    # None. It shows which leases this client has seen before. `timing` works out when each lease expires.
     load: Callable[[dict[str, Any], S | None, Timing], S]
 
 
@@ -108,9 +111,10 @@ def from_text(form: Format[S], name: str, text: str, version: Any, known: S | No
     """Parse ``text``, the JSON that the database stores for the lock or value ``name``. Return the content together
     with its ``version``, ready for caching.
 
-    ``form.load`` decodes the content, and uses ``timing`` to work out when each lease expires. ``known`` is the content
-    that was cached before, or None. If the database has no clock, a lease that is unchanged since then keeps the expiry
-    time that it has in ``known``.
+    ``form.load`` decodes the content, and uses ``timing`` to work out when each lease expires.
+
+    ``known`` is the content from this client's previous read, or None. It matters if the database has no clock. The
+    client then counts down each lease itself, and must not restart the countdown of a lease that is unchanged.
     """
     try:
         fields = json.loads(text)
@@ -121,7 +125,7 @@ def from_text(form: Format[S], name: str, text: str, version: Any, known: S | No
             "configure another location for holdfast's documents"
         ) from None
     if layout != LAYOUT:
-        raise other_layout(f"the stored data of the lock or value {name}", layout, LAYOUT)
+        raise other_layout(f"the database record for {name}", layout, LAYOUT)
     if fields["name"] != name:
         raise HoldfastError(
             f"two locks or values, named {name} and {fields['name']}, map to the same key in the database: "

@@ -73,8 +73,10 @@ class Environment(NamedTuple):
     most_bytes: int = 1_000_000
     write_every_s: float = 0.0
     waits: bool = False
-    """Whether clients receive notifications by blocking in `DocumentStore.wait`. That method is used only if the
-    database supports it and cannot push changes through `DocumentStore.watch`.
+    """Whether clients wait for changes by blocking in `DocumentStore.wait`.
+
+    This is False if the database lacks that method. It is also False if the database can push changes through
+    `DocumentStore.watch`, which is preferred.
     """
 
 
@@ -194,14 +196,13 @@ class Documents:
         """Update the document ``key`` by compare-and-swap. If another client changes it first, retry
         until the deadline ``until``.
 
-        ``decide`` is called with the document's current state. It returns the new state, and a result
+        ``decide`` computes the update. It gets the document's current state, and returns the new state plus a result
         for this method to return.
 
-        ``name`` is the user's name for the lock or value that is stored under ``key``. ``form`` converts
-        its state to and from JSON.
-
-        ``known`` is the cached copy of the document, or None. ``keep`` updates the cache, and is called after each read
-        and each successful write.
+        - ``form`` converts the state to and from JSON.
+        - ``name`` is the user's name for what the document stores, such as the name of a lock.
+        - ``known`` is the cached copy of the document, or None.
+        - ``keep`` is a callback that updates the cache after each read and each successful write.
         """
         if known is None:
             known, is_newest = (yield from self.read(form, key, name, None, until)), True

@@ -71,11 +71,11 @@ class DocumentEngine:
             groups=True,
             survives_restart=True,
             token_survives_failover=True,
-            token_source="the time in µs, or the lock's last fencing token + 1 if that is higher",
+            token_source="each fencing token is the time in µs, or the previous token + 1 if that is higher",
             min_ttl_s=max(0.05, 10 * store.write_every_s),
-            # A stored value may use half of the database's size limit. The rest is for the key-value
-            # entries that users store with it. The value is Base64-encoded, which turns 3 bytes into 4, so
-            # the limit for the raw value is 3/8.
+            # Set aside 4096 bytes of the database's size limit, and give the value half of the rest. The other half is
+            # for the key-value entries that users store with the value. Base64 turns 3 bytes into 4, so the raw value
+            # gets 3/4 of its half, which is 3/8.
             max_value_bytes=max(0, store.most_bytes - 4096) * 3 // 8,
         )
 
@@ -93,9 +93,9 @@ class DocumentEngine:
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
         def body(client: DocumentClient, until: float) -> Steps[ClaimStatus]:
             yield WriteTurn(turnstile.address, is_urgent=False)
-            # If the database has no clock, a lease expires only after a client has watched it for its whole duration. A
-            # `nowait` caller returns at once, so it could never take over from a dead holder. Passing `marks` stores in
-            # the queue when this machine first saw the lease, and later callers count from then.
+            # If the database has no clock, a client detects a dead holder by waiting a full TTL without seeing a
+            # renewal. A `nowait` caller never waits that long. So `marks=nowait` below saves the time at which the
+            # waiting began, and later attempts from this machine continue from there.
             status = yield from client.change_queue(
                 turnstile,
                 lambda change, _: change.enter(claim, nowait),

@@ -11,8 +11,11 @@ from ...model import Turnstile
 from .store import Document, DocumentStore
 
 LEFT_KEPT = 1024
-"""After a client stops watching a lock's queue, it still handles the database's change events for that queue. It does
-so for at most this many queues.
+"""The maximum number of lock queues that a client remembers after it has stopped watching them. The
+oldest is forgotten first.
+
+The client still handles change events for a remembered queue. It may watch that queue again soon, and the database
+would not repeat the events.
 """
 
 

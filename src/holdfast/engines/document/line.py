@@ -25,7 +25,7 @@ from .store import AdvisoryLocks
 log = get_logger("holdfast.document")
 
 SLICE_S = 3.0
-"""The most seconds that a waiting client blocks at a time. It then reads the lock's queue
+"""The maximum time, in seconds, for which a waiting client blocks. It then reads the lock's queue
 again, even if nothing woke it.
 """
 
@@ -67,8 +67,10 @@ class Line:
         self._place: LinePlace | None = None
         self._has_left = False
         self._is_idle = False
-        """Whether the background thread has finished waiting for the clients ahead in the lock's queue. The thread then
-        no longer uses the database connection, so `leave` may use it.
+        """True once this object's background thread has stopped using the database connection.
+
+        The thread uses the connection to wait for the clients ahead in a lock's queue. Afterwards, the method `leave`
+        can safely use it to release this client's advisory lock.
         """
         self._locks: AdvisoryLocks | None = None
         self._places: ThreadQueue[LinePlace | None] = ThreadQueue()
@@ -154,8 +156,8 @@ class Line:
             self._locks.wait(place.claim_id, ahead, SLICE_S)
             self._look(place.turnstile)
             if monotonic() - began < SLICE_S / 2 and self._ahead(*place) == ahead:
-                # The wait ended early, although the client ahead is still in the queue. That happens if it never had to
-                # wait, and so never took the database advisory lock that we block on. Fall back to polling.
+                # We woke up early, but the client ahead is still in the queue. Clients take a database advisory lock
+                # only when they have to wait, so that client may have none for us to block on. Fall back to polling.
                 with contextlib.suppress(queue.Empty):
                     self._left.get(min(SLICE_S, LEAST_PAUSE_S + GROWTH * (monotonic() - since)))
 

@@ -127,8 +127,9 @@ class DocumentLink:
         return request.parse(reply)
 
     def _clear_away(self, timeout_s: float) -> None:
-        """Delete a lock's queue from the store if the queue became empty when this client left. Errors
-        from the store are ignored.
+        """Delete one lock queue that this client has left empty, so that unused queues do not pile up in the database.
+
+        Database errors are ignored.
         """
         with contextlib.suppress(HoldfastError):
             self._run(self.client.clear_away, timeout_s)
@@ -209,9 +210,9 @@ class DocumentLink:
         """
         client = self.client
         while not self._closed and client is self.client:
-            # Another thread that schedules a poll wakes this thread only if the poll is due before `_sleeps_until`. The
-            # computation below could overlook a poll that is scheduled while it runs. So first set the value to
-            # "never", which makes every new poll wake this thread.
+            # Other threads wake this thread only when they schedule a poll earlier than `_sleeps_until`. Set that time
+            # to "never" while `min(...)` computes the new one. Any poll that is scheduled in between then wakes this
+            # thread, and cannot be missed.
             self._sleeps_until = NEVER_S
             self._sleeps_until = until = min(client.news.next_at(), client.next_cleanup_at())
             with contextlib.suppress(queue.Empty):
@@ -236,10 +237,10 @@ class DocumentLink:
             )
 
     def _receive(self, turnstile: Turnstile, document: Document | None) -> None:
-        """Handle the store's report that a lock's queue has changed.
+        """Handle the database's report that a lock's queue has changed.
 
-        ``document`` is the queue's new content, or None if the queue was deleted. A deletion has no version to show
-        whether it is still current, so in that case read the queue again.
+        ``document`` is the queue's new content, or None if the queue was deleted. A report of a deletion carries no
+        version, so we cannot tell whether the report is outdated. In that case, read the queue again.
         """
         if document is None:
             self._look_at(turnstile)

@@ -25,13 +25,15 @@ it last moved up in the queue.
 """
 
 WAITING_S = 2.0
-"""The longest pause, in seconds, between two polls by the first client that waits for a lock. If the database can wake
-the client, it pauses five times as long.
+"""The longest pause, in seconds, between polls by the client that is next in line for a lock.
+
+The pause is five times as long if the database can wake waiting clients.
 """
 
 HELD_S = 2.0
-"""The seconds between two polls in which a lock's holder checks whether other clients are waiting. The holder also
-finds that out whenever it renews its lease.
+"""How often a lock's holder polls to see whether other clients are waiting, as an interval in seconds.
+
+The holder also finds that out whenever it renews its lease.
 """
 
 FOLLOWED_S = 30.0
@@ -40,9 +42,7 @@ safeguard against lost events.
 """
 
 WATCHED_S = 1.0
-"""The seconds between two polls in which a client checks who has joined or left a group of
-processes that it watches.
-"""
+"""How often a client polls the member list of a watched group of processes, as an interval in seconds."""
 
 HELD_LOOKS_PER_S = 5.0
 """The maximum number of polls per second that a client makes for all its held locks together."""

@@ -30,9 +30,9 @@ class Pause(NamedTuple):
 class WriteTurn(NamedTuple):
     """An instruction to wait until no other operation of this client is updating the queue of the lock ``address``.
 
-    A lock operation is a generator, and yields this instruction before it writes. The code that runs the generator
-    should then give it sole use of the queue, within this client, until it ends. That only avoids write conflicts, and
-    is not needed for correctness.
+    A lock operation is a generator, and yields this instruction before it writes. From then until the generator
+    finishes, the client's other operations on that queue should wait. Taking turns only avoids write conflicts, and is
+    not needed for correctness.
     """
 
     address: str

@@ -90,19 +90,23 @@ class AdvisoryLocks(ABC):
 
 
 class DocumentStore(ABC):
-    """A store for small documents with unique keys and conditional writes (compare and swap).
+    """A store for small documents with unique keys and conditional writes (compare and swap). Subclass it to keep
+    holdfast's locks in another database.
 
-    Several threads may call the methods at the same time. ``timeout_s`` is how many seconds a call may take. A key
-    has 1 to 120 lower-case letters, digits, dots and hyphens, and begins and ends with a letter or digit.
+    Several threads may call your methods at the same time. ``timeout_s`` is how many seconds a call may take. A
+    key has 1 to 120 lower-case letters, digits, dots and hyphens, and begins and ends with a letter or digit.
     Documents contain only ASCII text.
 
-    The asyncio API calls the methods in threads. If your client library supports asyncio, add the coroutine methods
+    The asyncio API calls your methods in threads. If your client library supports asyncio, add the coroutine methods
     ``read_async``, ``write_async`` and ``delete_async`` with the same arguments. Holdfast then awaits those instead.
 
-    Raise `holdfast.Unavailable` if a request was certainly not executed, and `Throttled` if the store asks clients to
-    slow down. Do not catch your client library's connection errors and timeouts if they are subclasses of `OSError`.
-    If they are not, convert them to `holdfast.OutcomeUnknown`. In both cases, holdfast reads the document again to
-    see whether it was written.
+    Your methods should report failures as follows:
+
+    - If a request was certainly not executed, raise `holdfast.Unavailable`.
+    - If the database asks clients to slow down, raise `Throttled`.
+    - After a connection error or timeout, raise `holdfast.OutcomeUnknown`, or let an `OSError` propagate.
+
+    After an `OutcomeUnknown` or `OSError`, holdfast reads the document again to see whether it was written.
     """
 
     name: str = "document"

@@ -30,8 +30,10 @@ REFRESH_S = 10.0
 """The age, in seconds, at which a client's reading of the database's clock is outdated and must be repeated."""
 
 MACHINES = 4
-"""The maximum number of machines that record in a lock's stored queue when they first saw a given lease. The limit
-keeps the stored data small. The times are used to expire leases if the database has no clock.
+"""The maximum number of "first seen" timestamps that are stored with one lease, one per machine.
+
+If the database has no clock, a machine counts a lease's TTL from the moment that it first saw the lease. This limit
+keeps the stored data small.
 """
 
 
@@ -56,8 +58,11 @@ class Timing(Protocol):
         ...
 
     def shift_s(self) -> float:
-        """Return the offset, in seconds, between the times that `moment` returns and the timestamps in the database.
-        Add the offset to a time before storing it, and subtract it after loading.
+        """Return the number of seconds to add to a time before storing it in the database. Subtract the
+        same number after loading.
+
+        This client may measure time with a monotonic clock, whose readings mean nothing on other machines. The offset
+        converts them to wall-clock time. It is 0 if the client uses the database's clock.
         """
         ...
 
@@ -67,8 +72,10 @@ class Timing(Protocol):
         ``fields`` is the lease as just read from the database. ``known`` is the same lease as this
         client last saw it, or None.
 
-        If the database has no clock, an unchanged lease keeps the expiry time in ``known``. A new or renewed lease is
-        timed from when this machine first saw it.
+        If the database has no clock, there are two cases:
+
+        - An unchanged lease keeps the expiry time that it has in ``known``.
+        - A new or renewed lease expires one TTL after this machine first saw it.
         """
         ...
 
@@ -76,11 +83,11 @@ class Timing(Protocol):
         """Return the time at which a tombstone expires. A tombstone records a lock's release, so that a delayed request
         cannot take the lock again.
 
-        ``stored`` is the expiry time that was saved in the database. It is used if the database
-        can report the current time.
+        ``stored`` is the expiry time that was saved in the database. It can be trusted only if the database has a
+        clock, which all clients then share.
 
-        Otherwise the tombstone is timed from when this client first saw it. ``known`` is the same tombstone from an
-        earlier read, or None if it is new.
+        Without such a clock, the tombstone expires `TOMBSTONE_S` seconds after this client first saw it. ``known`` is
+        the same tombstone from an earlier read, or None if it is new.
         """
         ...
 
@@ -138,9 +145,10 @@ class ObservedTime:
     For example, a lease of 10 seconds expires about 10 seconds after this machine first saw its latest renewal.
     """
 
-    # A process must watch a lease for its whole duration to know that it has expired, and short-lived processes cannot.
-    # So a process can store when it first saw the lease, and a later one counts from that time. Both need the same
-    # clock, which they have if `machine`, the id of the machine and its current boot, is equal.
+    # Without a shared clock, the only proof that a lease has expired is a full TTL in which nobody renewed it.
+    # A short-lived process cannot wait that long. So it can store the time at which it first saw the lease,
+    # and a later process counts from there. That works only between processes with the same `machine`, an id
+    # that changes at every reboot.
 
     is_stale = False
 

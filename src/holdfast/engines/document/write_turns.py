@@ -22,8 +22,10 @@ connection may be dead. The other threads then stop waiting for it.
 """
 
 CHECK_S = 0.1
-"""Threads take turns to update a lock's queue. At this interval, in seconds, a waiting thread checks whether the
-updating thread has exceeded `STUCK_S`.
+"""How often a thread that waits to update a lock's queue checks on the thread that is updating it,
+as an interval in seconds.
+
+If that update has taken longer than `STUCK_S`, the waiting thread goes ahead anyway.
 """
 
 
@@ -33,8 +35,10 @@ class _Turn:
     def __init__(self) -> None:
         self.lock = threading.Lock()
         self.gate = threading.Lock()
-        """An outer mutex that gives urgent updates priority. Other threads must take it before they take the main
-        mutex, `lock`. So an urgent thread, which skips it, competes with at most one of them.
+        """An extra mutex that gives urgent updates priority.
+
+        An urgent update takes only the main mutex, `lock`. A normal update must take this mutex first. So at most one
+        normal update at a time competes with the urgent ones.
         """
         self.thread = 0
         self.since = monotonic()
@@ -51,11 +55,11 @@ class WriteTurns:
 
     @contextlib.contextmanager
     def take(self, address: str, timeout_s: float, *, is_urgent: bool) -> Generator[None]:
-        """Wait for this thread's turn to update the queue of the lock ``address``. The client's other threads then wait
-        until the ``with`` block ends.
+        """Return a context manager that lets only this thread, of all the client's threads, update the
+        queue of the lock ``address``.
 
-        Threads that pass the keyword argument ``is_urgent=True`` go first. Raises `Unavailable` if the turn does not
-        come within ``timeout_s`` seconds.
+        Entering it waits for this thread's turn, and raises `Unavailable` after ``timeout_s`` seconds. Callers that
+        pass ``is_urgent=True`` go ahead of the others.
         """
         turn, until = self._turns.setdefault(address, _Turn()), monotonic() + timeout_s
         with contextlib.ExitStack() as stack:

@@ -59,9 +59,10 @@ class CellHeader(NamedTuple):
 
     @property
     def reply(self) -> CellReply:
-        """The reply that the writer got for the last write of this value.
+        """The reply to the most recent write of this value.
 
-        It is rebuilt from the stored header, so that a retry of that write gets the same reply.
+        A client may resend a write that has already succeeded. This property rebuilds the original reply from the
+        stored metadata, so that the retry gets the same answer.
         """
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)

@@ -44,8 +44,9 @@ class KeyCondition(NamedTuple):
 
     @property
     def operation(self) -> bytes:
-        """Return the etcd read operation that fetches `key`. Pass the result of the read to `is_met`, to learn
-        whether the key is as expected.
+        """Return the etcd operation that reads ``self.key``.
+
+        Pass the result of the read to `is_met`, to learn whether this condition holds.
         """
         return get(KeyRange(self.key), keys_only=not self.value)
 
@@ -59,14 +60,15 @@ class KeyCondition(NamedTuple):
 def admission_conditions(
     own: OwnClaim, queued: QueuedClaim, queue: ClaimQueue, blocker: bytes, is_last_blocker: bool
 ) -> list[KeyCondition]:
-    """Return conditions on etcd keys that, if met, prove that this waiting client now holds a lock. An empty list means
-    that the caller must read the lock's whole queue to find out.
+    """Return conditions on etcd keys that, if met, prove that this waiting client now holds a lock.
 
-    Call this after an entry ahead of the client in ``queue`` was deleted. ``blocker`` is the deleted entry's key.
-    ``is_last_blocker`` says whether the client was waiting for no other entry.
+    Call this function after an entry ahead of the client was deleted from the lock's queue. An empty result means that
+    the caller must read the whole queue to find out.
 
-    ``own`` and ``queued`` both describe the client's own entry: ``own`` as kept in memory, and
-    ``queued`` as read from etcd.
+    - ``own`` is the client's local record of its lock request.
+    - ``queue`` is the lock's queue as read from etcd, and ``queued`` is the client's entry in it.
+    - ``blocker`` is the key of the deleted entry.
+    - ``is_last_blocker`` says whether the client was waiting only for that entry.
     """
     predecessor = queue.predecessor(queued)
     exists = KeyCondition(own.key, own.token)
@@ -95,9 +97,10 @@ class ClaimCheck(NamedTuple):
 
     # The lock request to check.
     own: OwnClaim
-    # What a few etcd keys are expected to contain. Empty if the check reads the lock's whole queue instead.
+    # Conditions to test in etcd, such as "the request's key still exists". The list is empty if the lock's
+    # whole queue is read instead.
     conditions: Sequence[KeyCondition]
-    # The state that the lock request is in if all `conditions` are met.
+    # If etcd confirms all `conditions`, then the lock request `own` is in this state: granted or still waiting.
     state: State
     # The encoded read operations to send to etcd.
     operations: list[bytes]
@@ -123,8 +126,9 @@ def check_for(own: OwnClaim, whole_queue: bool) -> ClaimCheck:
 class ClaimChecks:
     """A background checker that asks etcd whether this client's lock requests are granted, still waiting, or gone."""
 
-    # `on_result(request, answer)` is called for each lock request that was checked. If a few keys settled the question,
-    # `answer` is the request's `State`. Otherwise it is the lock's queue, from which the callback works out the state.
+    # `on_result(request, answer)` is called for each lock request that was checked. `answer` is the request's
+    # `State` if that is already clear. Otherwise `answer` is the lock's whole queue, and the callback must
+    # work out the state itself.
 
     def __init__(
         self,

@@ -29,8 +29,10 @@ operations, and etcd allows 128.
 
 MAX_PUT_BYTES = 1_500_000
 MAX_VALUE_BYTES = 700_000
-"""The maximum size of one stored value, in bytes. A write must fit into one request, together with any extra key-value
-entries. etcd limits requests to 1.5 MiB by default (--max-request-bytes).
+"""The maximum size of one stored value, in bytes.
+
+etcd limits requests to 1.5 MiB by default (--max-request-bytes). A value may use just under half of that. The rest
+leaves room for key-value pairs that the application saves in the same write.
 """
 
 MIN_TTL_S = 2.0

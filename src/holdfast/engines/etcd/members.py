@@ -44,7 +44,7 @@ class ClusterMembers:
         """Return the next request needed to set up a connection to the etcd server with the index ``member``: a login,
         then a version check. Return None if neither is needed.
         """
-        # The login comes first, if the URL has a user name. The version check is then returned by the next call.
+        # Return one request at a time. If the URL has a user name, log in before checking the server's version.
         if self.target.user and not self.login:
             return authenticate(self.target.user, self.target.password)
         return None if member in self._supported else VERSION
@@ -120,9 +120,12 @@ class MemberAttempts:
     def should_retry(self, member: int, login: bytes, replies: list[Any], now: float) -> bool:
         """Return whether the requests that got ``replies`` should be retried, either after logging in again
         or on another etcd server.
+
+        ``member`` is the index of the server that the requests went to. ``login`` is the authentication token that
+        was sent with them.
+
+        Raises an exception once all servers have been tried.
         """
-        # The last attempt went to the etcd server with the index `member`, and sent the authentication token `login`.
-        # This method raises an exception once all servers have been tried.
         errors = [reply for reply in replies if isinstance(reply, HoldfastError)]
         if not errors:
             return False

@@ -8,21 +8,28 @@ prefix, followed by one of these:
     w                                  "wanted": tells the holders that another client tried to get the lock
     l                                  "last released": the fencing token of a holder that has just left
 
-An entry asks for WEIGHT of the lock's CAPACITY permits. A is 'a' if clients are notified of every change to the queue,
-and '-' otherwise. The final 1 is the version of the storage format.
+The key of an entry has these parts:
+
+    CAPACITY   how many permits the lock has
+    SLOT       a small number that tells the entries apart
+    WEIGHT     how many permits the entry asks for
+    TTL_S      the length of the entry's lease, in seconds
+    A          'a' if every change to the queue is announced to clients, otherwise '-'
+    1          the version of the storage format
 
 The etcd revision that created an entry's key is the entry's fencing token. It also determines the order of the queue.
 
-An entry's id is stored in the value. The key has only SLOT, a small number that later entries reuse. The reason is that
-every key that ever existed slows etcd down until its history is compacted.
+An entry's id is stored in the value, not in the key. Every key that ever existed slows etcd down until its history is
+compacted. So later entries reuse the same slots.
 
 The value of ``x/ID`` is '1' if the entry was in the queue when it was released, and '0' otherwise.
 
 ``w`` is written when a non-blocking attempt is refused, because such an attempt leaves no entry in the queue. Its value
 is the highest fencing token among the holders at that time.
 
-``l`` is written on release, but only by a holder that had waited for the lock. It lets the next waiter confirm that it
-now holds the lock, without reading the whole queue.
+``l`` is written on release, but only by a holder that had waited for the lock. Suppose that a waiter finds there the
+token of the entry just ahead of it. Then that entry held the lock and did not merely give up waiting. So the waiter
+knows that it now holds the lock, without reading the whole queue.
 """
 
 from __future__ import annotations
@@ -78,8 +85,11 @@ class TurnstileKeys:
         self.wanted = self.base + b"w"
         self.last_released = KeyRange(self.base + b"l")
         self.same_capacity: list[bytes] = []
-        """Encoded conditions for an etcd transaction. They require that all clients in the lock's queue agree with this
-        client on the number of permits. The list is empty for a semaphore, whose size may change.
+        """Encoded conditions for an etcd transaction. They require that everyone in the lock's queue uses the
+        same capacity as this client.
+
+        The capacity is the lock's total number of permits. A semaphore may be resized while it is in use, so
+        it has no such conditions.
         """
         if not turnstile.resizable:
             same = b"%b%d/" % (self.claims.key, turnstile.capacity)
@@ -88,8 +98,10 @@ class TurnstileKeys:
         self.listing = [get(self.claims, keys_only=True), get(KeyRange(self.wanted))]
         """The etcd operations that read the queue."""
         self.newest = self.listing[0]
-        """The etcd operation with which a client reads a lock's queue just after joining it. For a lock with few
-        permits, it reads only the client's own entry, and one earlier entry per permit.
+        """The etcd operation with which a client reads a lock's queue just after joining it.
+
+        It normally reads the whole queue. For a lock with only a few permits, say n, it reads just the newest n + 1
+        entries. One of them is the client's own, and n others are enough to show that the client must wait.
         """
         if turnstile.capacity <= SMALL_CAPACITY and not turnstile.announces:
             self.newest = get(self.claims, keys_only=True, newest_first=True, limit=turnstile.capacity + 1)
@@ -152,7 +164,8 @@ class QueuedClaim(NamedTuple):
     # The etcd revision of the key's last change. The only change ever made to such a key is to
     # attach it to an etcd lease.
     changed: int
-    # If the queue was read with etcd's keys-only option, `lease` may be 0 and `value` is empty.
+    # Do not rely on `lease` and `value` if the queue was read with etcd's keys-only option. `value` is then empty, and
+    # `lease` can be 0 even for a key that has a lease.
     lease: int
     value: bytes
 

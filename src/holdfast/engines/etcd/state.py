@@ -72,8 +72,8 @@ class EtcdLease:
     def is_fresh(self, ttl_s: float) -> bool:
         """Return whether a new lock can be attached to this etcd lease without extending the lease first.
 
-        The lease must have at least ``ttl_s`` seconds left, which is how long the lock must last. Also, no more than
-        10% of the lease's duration may have elapsed.
+        The lease must have at least ``ttl_s`` seconds left, which is how long the lock must last. It must also be
+        recently renewed, with at least 90% of its full length ``self.length_s`` left.
         """
         return self.end - now() >= max(ttl_s, 0.9 * self.length_s)
 
@@ -121,8 +121,8 @@ class OwnClaim:
         # etcd watch that has silently stopped reporting changes.
         self.list_at = 0.0
         self.seen = 0  # the latest etcd revision at which this client was known to be waiting for the lock
-        # Conditions on the etcd keys of this client and of those ahead of it. If a later check finds them all true,
-        # this client is still waiting, and need not read the lock's whole queue.
+        # These conditions say that this client's etcd key still exists, and so do the keys that block it. If they all
+        # hold, the client is still waiting, and need not read the lock's whole queue.
         self.waits_if: Sequence[Any] = ()
         # These are etcd transaction conditions. If they hold after the client ahead in the queue has
         # left, this client has the lock.
@@ -240,8 +240,8 @@ class LinkState:
     def extend(self, leases: Sequence[EtcdLease]) -> Operation[None]:
         """Renew the given etcd leases with one keep-alive request.
 
-        Several locks can share one etcd lease, and some of them may have expired. This method deletes their keys first,
-        so that the renewal does not keep them alive.
+        Several locks can share one etcd lease, but each lock has its own deadline in this client. The renewal must not
+        prolong a lock that is past its deadline. So this method first deletes the etcd keys of such locks.
         """
         yield from self._delete_overdue(leases)
         sent = now()
@@ -287,7 +287,7 @@ def _delete(own: OwnClaim) -> EtcdRequest:
     """Build the etcd transaction that deletes the key of ``own``, a lock request that this
     client did not renew in time.
 
-    etcd may not delete the key by itself. The key shares its etcd lease with other lock requests, and their
+    We cannot count on the key to expire. It shares its etcd lease with other lock requests, and their
     renewals keep that lease alive.
     """
     # Delete the key only if it is still attached to this client's etcd lease, and has not been recreated. Otherwise it

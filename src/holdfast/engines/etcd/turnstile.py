@@ -320,9 +320,9 @@ def _enter(keys: TurnstileKeys, key: bytes, claim: Claim, lease: EtcdLease, seen
     # The transaction fails if `key` already exists. It also fails if it arrives late, after the client has released or
     # canceled this lock request. The key `tombstone` exists in that case.
     own, tombstone = KeyRange(key), keys.tombstone(claim.id)
-    # A blocking attempt (`seen` is None) joins only if all queued clients use the same capacity for the lock. A
-    # non-blocking attempt must never end up waiting. It saw that the lock was available at the etcd revision `seen`, so
-    # it joins only if nobody else has joined since.
+    # Add the entry to the queue only under the conditions `others`. For a blocking attempt, `seen` is None, and all
+    # queued clients must agree on the lock's number of permits. For a non-blocking attempt, `seen` is the etcd revision
+    # at which the lock was available. Nobody may have joined the queue since, or the attempt could end up waiting.
     others = keys.same_capacity if seen is None else [created_before(keys.claims, seen + 1)]
     value = b'{"id":%b,"owner":%b,"payload":"%b","entered_at":%.3f}' % (
         _json(claim.id), _json(claim.owner), base64.b64encode(claim.payload), wall(),

@@ -84,11 +84,11 @@ class KeyWatch:
 
     def on_started(self, revision: int) -> None:
         """Process etcd's message that the watch has started."""
-        # Events may have been missed if the watch was restarted, or if it began at a later revision than requested. The
-        # callback is then called with None.
+        # Events may have been missed if the watch was restarted, or if it began at a later revision than requested. In
+        # that case, call `self.callback(None)` to tell the watch's owner to read the keys again.
         from_now, restarted = self._starts_from_now, self._starts > 1
         missed = restarted or (from_now and not 0 < revision < self.revision)
-        if missed:  # a resumed watch may silently skip events that etcd has compacted (etcd-io/etcd#18089)
+        if missed:  # etcd can silently drop old events (etcd-io/etcd#18089), so trust only those from here on.
             self.complete_from = revision or MAX_REVISION
         if from_now or not self.revision:
             self.revision = max(self.revision, revision + 1)

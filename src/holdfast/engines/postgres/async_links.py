@@ -171,8 +171,9 @@ class AsyncPostgresLink:
 
     def _probe(self, channel: str | None, timeout_s: float) -> bool:
         """Return whether this client's connection goes through a pooler such as PgBouncer."""
-        # If `channel` is given, send an empty notification on it, so that the caller can test whether notifications
-        # arrive. This method runs outside the event loop's thread, so it hands the work to the loop.
+        # This method runs outside the event loop's thread, so the coroutine below is handed to the loop. If `channel`
+        # is given, the coroutine also sends an empty notification there. The caller can then test whether its listening
+        # connection receives notifications.
 
         async def probe() -> bool:
             shared = await self._connected(timeout_s)

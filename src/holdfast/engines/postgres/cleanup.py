@@ -26,8 +26,9 @@ MAX_FACTOR = 16
 """While cleanups find nothing, the time between them doubles, up to this multiple of `EVERY_S`."""
 
 AGAIN_S = 1.0
-"""The shorter pause, in seconds, after a cleanup that found mostly obsolete rows. More such rows
-are then likely to remain.
+"""The delay, in seconds, before the next cleanup if the previous one deleted most of the rows that it examined.
+
+More obsolete rows probably remain, so the delay is short.
 """
 
 TIMEOUT_S = 1.0
@@ -37,7 +38,10 @@ BATCH = 100
 """How many queues one cleanup examines."""
 
 ANYWHERE = -1
-"""A special row id. It makes the search for obsolete rows in PostgreSQL start at a random lock's row."""
+"""A special row id that means "start at a random row".
+
+A cleanup scans PostgreSQL's table of locks for obsolete rows, beginning at a given row id.
+"""
 
 _NOW = "(date_part('epoch', now()) * 1000000)::bigint"
 _HOUR_AGO = f"{_NOW} - 3600000000"

@@ -33,8 +33,8 @@ READ_COMMITTED = b"BEGIN ISOLATION LEVEL READ COMMITTED"
 CATALOG_FIRST = b"SET LOCAL search_path TO pg_catalog"
 """The SQL that makes PostgreSQL look up names in pg_catalog, for the current transaction only.
 
-It is sent after `READ_COMMITTED`. Behind a connection pooler, sessions are shared with other programs, so holdfast must
-not change their settings permanently.
+It uses SET LOCAL because a connection pooler may share the session with other programs. holdfast must
+not change their settings.
 """
 
 Call = tuple[Statement, Sequence[bytes | None]]
@@ -76,9 +76,10 @@ class PostgresConnection:
         """The PostgreSQL advisory lock that this connection holds while its client is in a lock's queue, or None. The
         next client in the queue blocks on that advisory lock, and wakes when it is released.
         """
-        self.turn_is_over = False
-        """Whether to release `turn` at the next opportunity. That is the PostgreSQL advisory lock on which the
-        next waiting client blocks.
+        self.must_release_turn = False
+        """Whether this connection should release its PostgreSQL advisory lock, ``self.turn``, at the next opportunity.
+
+        Releasing the advisory lock wakes the next waiting client.
         """
         self._late: list[Any] = []
         self.waiters: deque[Any] = deque()

@@ -79,9 +79,9 @@ class PostgresLink:
     def _enter(self, request: Request[T], turn: TurnWait, until: float) -> T:
         """Send ``request``, which adds this client to a lock's queue, and return the result. ``until`` is the deadline.
 
-        ``turn`` records the state of the calling thread's wait for the lock. If the lock is taken, the connection is
-        stored there where possible, and stays out of the pool. The connection then blocks on a PostgreSQL advisory lock
-        until the client ahead leaves the queue.
+        If another client holds the lock, this method tries to keep the connection out of the pool, and saves it in
+        ``turn``. That object tracks the calling thread's wait. The saved connection blocks on a PostgreSQL advisory
+        lock until the client ahead leaves the queue.
         """
         try:
             with (borrowed := _BorrowedConnection(self._pool, until)) as connection:
@@ -184,8 +184,10 @@ class _BorrowedConnection:
     ) -> None:
         self._pool, self._until, self._taken, self._waits = pool, until, taken, waits
         self.is_kept = False
-        """Set this to True to keep the connection after the ``with`` block. The caller must then
-        return it to the pool later.
+        """Whether the borrower keeps the connection when this context manager exits.
+
+        By default, the connection goes back to the pool. A borrower that sets this flag must
+        return the connection itself.
         """
 
     def __enter__(self) -> PostgresConnection:

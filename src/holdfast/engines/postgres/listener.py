@@ -152,9 +152,9 @@ class PostgresListener:
         made = target.make() if target.make is not None and not target.is_asynchronous else None
         if target.is_asynchronous:
             raise Unsupported(
-                "holdfast receives PostgreSQL notifications in a thread, which cannot call an async "
-                "connection function: replace the function with a URL, a pool or a non-async function, or "
-                "keep it and pass the server's URL as listen_url="
+                "holdfast cannot call an async connection function from the thread that receives PostgreSQL "
+                "notifications: add listen_url= with the server's URL. Alternatively, connect with a URL, a "
+                "pool or a non-async function"
             )
         connection = PostgresConnection(target, max(0.05, until - monotonic()), made)
         try:

@@ -165,11 +165,11 @@ class SignalSource:
                 )
 
     def note(self, request: Request[Any], outcome: Any) -> None:
-        """Keep track of the locks that this client holds or waits for. Call this with each finished
-        ``request`` and its ``outcome``.
+        """Update the set of locks that this client holds or waits for, now that ``request`` has
+        finished with ``outcome``.
 
-        This matters only with the option ``ends_with_connection``. The client then loses those locks if the connection
-        on which it runs LISTEN breaks.
+        The set is kept only with the option ``ends_with_connection``. With that option, the client loses all its locks
+        when its LISTEN connection breaks. The set says which locks are affected.
         """
         if self._target.ends_with_connection and request.op in ("enter", "leave"):
             claim = request.body[1][1].decode()

@@ -53,19 +53,20 @@ class PostgresPool(ConnectionPool[PostgresConnection]):
         return monotonic() - connection.idle_since < IDLE_S or self._check(connection, 0.0) is connection
 
     def give_back(self, connection: PostgresConnection) -> None:
-        if connection.turn_is_over and not connection.closed:
+        if connection.must_release_turn and not connection.closed:
             connection.exchange([release_turn_lock(connection)], UNLOCK_S)
         super().give_back(connection)
 
 
 def release_turn_lock(connection: PostgresConnection) -> Call:
-    """Return the SQL statement and parameters that release the PostgreSQL advisory lock held by ``connection``.
+    """Mark ``connection`` as no longer holding its PostgreSQL advisory lock. Return the SQL statement and parameters
+    that really release that lock.
 
-    The caller must send the statement, because ``connection`` is already marked as no longer holding that lock.
+    This function sends nothing, so the caller must send the statement.
     """
     lock = connection.turn
     assert lock is not None
-    connection.turn, connection.turn_is_over = None, False
+    connection.turn, connection.must_release_turn = None, False
     return UNLOCK, (lock.queue, lock.token)
 
 
@@ -98,9 +99,9 @@ class TurnWaits:
     def __init__(self, pool: PostgresPool) -> None:
         self.deliver: Deliver = lambda signal: None
         self._pool = pool
-        # Only one of this client's threads at a time may block on an advisory lock. This dict holds the
-        # state of that thread's wait, under the key "". Threads compete for the key with the atomic
-        # `setdefault`, so exactly one wins.
+        # Only one of this client's threads at a time may block on an advisory lock. This dict is a single slot for
+        # that thread's `TurnWait`, and its only key is "". It is a dict so that threads can claim the slot
+        # atomically, with `setdefault`.
         self._turns: dict[str, TurnWait] = {}
         self._threads = threading.local()
         # While a thread passes a lock notification to the callback `self.deliver`, this is the thread's id. Otherwise
@@ -122,8 +123,8 @@ class TurnWaits:
         if (nowait, weight, capacity, channel, tied) != (b"f", b"1", b"1", b"", b"f"):
             return None
         if address is None or b":semaphore:" in address:
-            # This way of waiting works only for locks with a single holder. Even a semaphore with one permit is ruled
-            # out, because it may be resized.
+            # A `TurnWait` blocks until the one client just ahead leaves, so it suits only locks with a single holder.
+            # Even a semaphore with one permit is ruled out, because it may be resized.
             return None
         turn = TurnWait()
         return turn if self._turns.setdefault("", turn) is turn else None
@@ -138,9 +139,9 @@ class TurnWaits:
             calls.insert(0, release_turn_lock(connection))
         reply = connection.exchange(calls, timeout_s, last=(AWAIT_TURN, (address, b"%d" % (WAIT_S * 1000))))[-1]
         if not _waits_for_turn(_text(reply)) and not connection.closed:
-            # This client does not have to wait, or the request failed. But the query that waits for the lock,
-            # `AWAIT_TURN`, has already been sent. Read and discard its result, or the next waiter on this connection
-            # would take that result for its own.
+            # This client does not have to wait, or the request failed. But we sent the waiting query `AWAIT_TURN`
+            # along with the request, before we knew that. Discard its result now, or the connection's next user
+            # would receive it by mistake.
             connection.finish(UNLOCK_S)
         return reply
 
@@ -168,14 +169,14 @@ class TurnWaits:
         claim = call[1][1]
         turn = self._turns.get("")
         if turn is not None and turn.claim == claim and turn.reader is None:
-            # The lock request is being withdrawn, and no thread has started to wait for it. Normally the waiting thread
-            # discards `turn` when it is done. There is no such thread, so discard it here.
+            # `turn` holds the state for waiting on a lock request that is now being withdrawn. The thread that waits
+            # normally discards that state. No thread has started waiting, so discard it here.
             self.forget(turn)
         for connection in self._pool:
             if connection.turn is not None and connection.turn.claim == claim:
                 if self._pool.take_idle(connection):
                     return connection
-                connection.turn_is_over = True
+                connection.must_release_turn = True
         return None
 
     def passing_on(self, call: Call, connection: PostgresConnection) -> Call:
@@ -227,9 +228,9 @@ class TurnWaits:
                 self._delivering = 0
 
     def interrupt(self) -> None:
-        # A thread that is delivering a notification is already awake. In all other cases, send the
-        # wake-up. That includes a call from a signal handler in the waiting thread, because Python resumes
-        # the wait after the handler.
+        # Wake the waiting thread, except when it calls this method itself while delivering a notification. A
+        # call from a signal handler in that thread still needs the wake-up. Python would otherwise go back to
+        # waiting when the handler returns.
         if threading.get_ident() != self._delivering:
             with contextlib.suppress(OSError):  # the socket's buffer is full, so the thread wakes anyway
                 self._wake_sender.send(b"\0")

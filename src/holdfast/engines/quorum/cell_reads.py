@@ -6,9 +6,9 @@ minority may have newer content, from a write that was never confirmed.
 If no majority agrees, the reader first copies the newest content to more servers, until a majority has it. No later
 read can then return older content. This is the write-back of Attiya, Bar-Noy and Dolev.
 
-Only the holder of a lock may write a cell, and each new holder first registers with the servers. A server
-refuses the reader's copy if a newer holder has registered there. That holder may have read different content,
-and may be building on it.
+Only the holder of a lock may write a cell. Each new holder first stores its fencing token on the servers, and reads the
+cell. A server that has a newer holder's token refuses the reader's copy. That holder may have read different content,
+and will base its own writes on what it read.
 
 The functions here do no I/O. They are generators that yield requests, as the module `rounds` describes.
 """
@@ -38,8 +38,8 @@ from .rounds import (
 SETTLE_S = 0.15
 """The timeout, in seconds, for the second attempt to read a replicated value.
 
-A second attempt is made if the Redis servers disagree on the value and the reader could not repair that. It waits for
-slow servers too, in case they complete a majority that agrees.
+The first attempt fails if the Redis servers return different values, and the reader cannot bring them into agreement.
+The second attempt also waits for slow servers. With their replies, one value may have a majority.
 """
 
 
@@ -102,8 +102,9 @@ def _age_key(reply: Sequence[Any]) -> tuple[int, int, int, int, bytes]:
 def _snapshot(reply: Sequence[Any], fenced: Sequence[Any]) -> CellSnapshot:
     """Build the result of reading a value that is replicated on several Redis servers.
 
-    Both arguments are replies from those servers. ``reply`` supplies the data and its version. ``fenced`` is the reply
-    with the highest fencing token, and supplies the identity of the current writer.
+    Both arguments are replies from those servers. The data and its version come from ``reply``. Each reply also names
+    the lock holder that may write, with its fencing token. That information comes from ``fenced``, which must be the
+    reply with the highest token.
     """
     if reply[5] or reply[3] == b"0":
         return CellSnapshot()

@@ -1,19 +1,19 @@
-"""The Lua scripts that read and write a cell on one Redis server of a quorum.
+"""The Lua scripts that read and write a replicated value on one Redis server of a quorum.
 
-A cell is a stored value plus a dictionary of entries. Only the holder of a lock may write it. The holder must first
-register as the cell's writer, which locks out all earlier writers. This step is called opening the cell.
+Such a value is called a cell, and can have extra key-value entries. Only the holder of a lock may write it. The holder
+must first register as the writer, which locks out all earlier writers.
 
 Each cell is stored in two Redis hashes. One has the entries. The other has the value and two groups of fields.
 
-The first group says who may write. The code calls it the fence.
+The first group says who may write:
 
     token     the writer's fencing token
     claim     the id of the writer's lock request
-    opening   how many times the writer has opened the cell
+    opening   how many times the writer has registered
 
 Servers can disagree on these fields. For example, a client may crash after it has registered on only one server.
 
-The second group says which write produced the current content. The code calls it the stamp.
+The second group says which write produced the current content:
 
     at        the value of `token` when the content was written
     in        the value of `opening` when the content was written
@@ -21,6 +21,8 @@ The second group says which write produced the current content. The code calls i
 
 A write is accepted only if both groups match what the writer expects. A server that has missed a write therefore
 refuses further ones, until it gets a copy of the newest content.
+
+In the code, registering is called "opening", the first group is the "fence", and the second is the "stamp".
 """
 
 from __future__ import annotations
@@ -119,25 +121,28 @@ call('HDEL', meta, 'op', 'applied')
 return 1
 """)
 
-# This script returns a whole record, for copying it to another server. A record has one main value and any number of
-# key-value entries. The reply is a list:
-#   1-2. the last writer's fencing token, and how many times it had opened the record for writing
-#   3-4. the version number and the id of the last write
-#   5. which of that write's updates to entries took effect
-#   6-7. whether there is a main value, and the value
-#   8-11. the client that may write now: its lock's name, fencing token, lock request id, and count of openings
-#   12. the entries
+# This script returns a whole record, for copying it to another server. A record has an optional main value and any
+# number of key-value entries. A lock holder must register before it writes, and its registrations are numbered.
+# The reply is a list. It starts with the last write:
+#   1-2. the writer's fencing token and registration number
+#   3-4. the version number and the id of the write
+#   5. which of its updates to entries took effect
+# Then comes the main value:
+#   6-7. 1 if there is a value, and the value itself
+# Then comes the lock holder that may write now:
+#   8-11. its lock's name, fencing token, lock request id and registration number
+# The last item is the list of entries.
 DUMP = _script(r"""
 local content = value()
 return {at, within, version, op or '', applied or '', content and 1 or 0, content or '',
   turnstile or '', token or '0', claim or '', opening or '0', call('HGETALL', entries)}
 """)
 
-# This script overwrites a record with a copy from another server, and returns 1 on success. A record has one main value
-# and any number of key-value entries. The arguments are:
-#   - four that identify the writer
+# This script overwrites a record with a copy from another server, and returns 1 on success. A record has an optional
+# main value and any number of key-value entries. The arguments are:
+#   - the writer's lock name, fencing token and lock request id, and how many times it has registered as the writer
 #   - the version number
-#   - the main value, and a flag that says whether there is one
+#   - the main value, followed by '1', or by '0' if the record has no main value
 #   - the id and the result of the last write, for answering a retry of that write
 #   - the entries
 RESTORE = _script(r"""
@@ -205,11 +210,12 @@ return {1, token, tostring(version), applied}
 # '1', the main value is included. The next is 'all' for all entries, or 'keys' followed by the keys to read.
 # The reply is a list:
 #   1. 0 if this server may have lost the record, otherwise 1
-#   2-3. the last writer's fencing token, and how many times it had opened the record for writing
-#   4-5. the version number and the id of the last write
+#   2-3. who wrote the current data: its fencing token, and how many times it had registered as the writer
+#   4-5. the version number and the id of that write
 #   6. 1 if the record was deleted
-#   7-8. the fencing token and lock request id of the lock holder that may write now
+#   7-8. who may write now, possibly a later lock holder: its fencing token and lock request id
 #   9-10. the main value and the entries
+# A lock holder must register before it writes, and can register more than once with the same token.
 READ = Script(
     LAYOUT_LINE,
     NODE,

@@ -37,11 +37,16 @@ from .rounds import (
 )
 
 Stamp = tuple[int, int, int, bytes]
-"""Identifies one version of a replicated value. When two of these tuples are compared, the newer version is greater.
+"""A tuple that identifies one version of a replicated value. A newer version compares as greater.
 
-The items are the writer's fencing token, how many times that writer had opened the value for writing, the version
-number, and the id of the write. The id is needed because a failed write can leave different data with the same
-version number on a few servers.
+A lock holder must register with the servers before it writes, and can register more than once. The items are:
+
+- the writer's fencing token
+- how many times that writer had registered
+- the version number
+- the id of the write
+
+The id is needed because a failed write can leave different data with the same version number on a few servers.
 """
 
 NO_FENCE = [b"", b"", b"", b""]
@@ -67,8 +72,8 @@ def call_of(script: Script, keys: bytes, args: Sequence[bytes]) -> ScriptCall:
     """Build the Redis command that runs the Lua ``script`` with the arguments ``args``, to
     read or write a stored value.
 
-    ``keys`` holds the script's four Redis keys, already encoded. The first two are for holdfast's bookkeeping about the
-    server. The last two hold the value and its key-value entries.
+    ``keys`` holds the script's four Redis keys, already encoded. They name the server's status in the quorum, the
+    counters for fencing tokens, the value, and any key-value pairs saved with the value.
     """
     return ScriptCall(script, 5 + len(args), bulk("4") + keys + b"".join(map(bulk, args)))
 
@@ -100,15 +105,15 @@ def _nodes_with(replies: Replies, outcome: int) -> list[int]:
     return [node for node, reply in enumerate(replies) if parts(reply)[:1] == [outcome]]
 
 
-class OpeningChoice:
-    """A record of which copy of a replicated value a new writer has chosen to continue from.
+class ChosenCopy:
+    """The copy of a replicated value that a new writer has chosen as its starting point.
 
-    The servers may have different copies, so a new writer compares them and picks the newest. ``newest`` identifies the
-    version of that copy, and ``content`` is its data.
+    The servers may have different copies, so a new writer compares them and picks the newest. The attribute ``content``
+    is the data of that copy, and ``newest`` is its version.
     """
 
-    # A retry must continue from the same version of the value as the first attempt. That attempt may already have
-    # copied the version to some servers.
+    # If `open_cell` is retried, it must choose the same copy again. Its first attempt may already have overwritten
+    # other copies with the chosen one.
 
     __slots__ = ("content", "newest")
 
@@ -117,15 +122,15 @@ class OpeningChoice:
         self.content: CellContent | None = None
 
 
-def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Operation[CellReply]:
+def open_cell(size: int, keys: bytes, fence: Fence, choice: ChosenCopy) -> Operation[CellReply]:
     """Make the caller the only client that may write a replicated value. Return a reply that
     contains the current value.
 
     A majority of the Redis servers must agree, and ``size`` is their total number. ``keys`` holds the value's encoded
     Redis keys. ``fence`` identifies the caller by its lock and fencing token.
 
-    If the servers have different versions, this function picks the newest, and saves its pick in ``choice``. Pass the
-    same object again on a retry, so that the retry picks the same version.
+    If the servers have different versions, this function picks the newest. ``choice`` is an object in which it
+    remembers that pick. Pass an empty one on the first attempt, and the same one on each retry.
     """
     # The first step is to store the caller's fencing token on a majority of the servers. From then on, those servers
     # reject writes from earlier lock holders.
@@ -167,8 +172,8 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Op
             choice.content = yield from content_of(size, keys, has, newest)
             if choice.content is None:
                 raise Unavailable(
-                    "cannot prepare the lock-protected value for writing: the Redis servers that have its "
-                    "newest content no longer answer; try again"
+                    "cannot write the lock-protected value, because its newest content could not be read "
+                    "first: the Redis servers that have that content no longer answer; try again"
                 )
         yield from _commit(size, keys, fence, newest, version, lacks, choice.content)
     value: bytes | None = replies[has[0]][7] if has else choice.content and choice.content.value
@@ -176,11 +181,10 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: OpeningChoice) -> Op
 
 
 def stamp_of(parts: Sequence[bytes]) -> Stamp:
-    """Decode the four fields of a Redis reply that identify one version of a replicated value. A newer
-    version gives a greater tuple.
+    """Convert four fields of a Redis reply into a tuple that identifies one version of a replicated value.
 
-    ``parts`` holds the writer's fencing token, how many times that writer had opened the value for writing, the version
-    number, and the id of the write.
+    A newer version gives a greater tuple. The fields in ``parts`` are the writer's fencing token, a counter that orders
+    the writer's sessions under that token, the version number, and the id of the write.
     """
     at, within, version, op = parts
     return int(at), int(within), int(version), op
@@ -192,11 +196,13 @@ def _commit(
     """Make sure that a majority of the Redis servers has the latest copy of a replicated value. A new lock holder does
     this before it starts writing.
 
-    ``newest`` identifies that copy. The servers listed in ``lacks`` do not have it yet, and are sent its data,
-    ``content``. Every server then stores the copy under the new version number ``version``.
+    The servers store the copy as if the new holder had written it. It then outranks any unfinished
+    write by an earlier holder.
 
-    ``fence`` identifies the lock holder. ``size`` is the number of servers, and ``keys`` holds the
-    value's encoded Redis keys.
+    - ``size`` is the number of servers, and ``keys`` holds the value's encoded Redis keys.
+    - ``fence`` has the new holder's fencing token.
+    - ``newest`` is the version that the latest copy has now, and ``version`` is the number that it gets.
+    - ``lacks`` lists the servers that do not have the copy, and ``content`` is the data to send them.
     """
     at, within, before, op = newest
     commit = call_of(scripts.COMMIT, keys, [*fence_of(fence), b"%d" % at, b"%d" % within, b"%d" % before, op,
@@ -210,9 +216,9 @@ def _commit(
     if count_acks(replies) < majority(size):
         if count_answers(replies) >= majority(size):
             raise OutcomeUnknown(
-                "too few Redis servers confirmed that this client may write the stored value, because "
-                "another client asked to write it at the same time; check that this client still holds the "
-                "lock before trying again"
+                "another client tried to write the stored value at the same time, so too few Redis servers "
+                "confirmed this client as the writer; check that this client still holds the lock before "
+                "trying again"
             )
         raise _partly(replies, count_acks(replies)) or majority_error("open", replies)
 
@@ -226,8 +232,10 @@ class CellContent(NamedTuple):
 
     stamp: Stamp
     applied: bytes
-    """One write can update several keys. This field has one ASCII digit per update in the last write: "1" if the
-    update took effect, else "0".
+    """The results of the last write's updates to `entries`, as one ASCII digit per update.
+
+    "1" means that the update took effect. "0" means that it did not, for example because it
+    deleted a key that did not exist.
     """
     value: bytes | None
     fence: Fence
@@ -324,13 +332,13 @@ def _partly(replies: Replies, done: int) -> OutcomeUnknown | None:
 def _catch_up(
     size: int, keys: bytes, put: CellPut, version: int, done: Sequence[int], behind: Sequence[int]
 ) -> Operation[list[int]]:
-    """Bring lagging Redis servers up to date by sending them a full copy of a stored value. Return the
+    """Send a full copy of a replicated value to the Redis servers that missed a write. Return the
     servers that confirmed the copy.
 
-    The copy goes from a server in ``done`` to the servers in ``behind``. It must include the latest write: ``put`` is
-    that write's request, and ``version`` is the version number that it produced.
-
-    ``size`` is the total number of servers. ``keys`` holds the value's encoded Redis keys.
+    - ``size`` is the number of servers, and ``keys`` holds the value's encoded Redis keys.
+    - ``put`` is the latest write request, and ``version`` is the version number that it produced.
+    - ``done`` lists the servers that have applied that write. One of them supplies the copy.
+    - ``behind`` lists the servers that need the copy.
     """
     fence = put.fence
     content = yield from content_of(size, keys, done, (fence.token, fence.opening, version, put.op_id.encode()))

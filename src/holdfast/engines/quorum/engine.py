@@ -181,7 +181,7 @@ class QuorumEngine:
     # The following methods build the requests for cells (values that only a lock's holder may write).
 
     def open(self, cell: str, fence: Fence) -> Request[CellReply]:
-        choice = cells.OpeningChoice()
+        choice = cells.ChosenCopy()
         return _request("open", lambda nodes: cells.open_cell(nodes.size, self._cell(cell), fence, choice))
 
     def put(

@@ -20,8 +20,8 @@ from .nodes import NODE_KEYS
 
 NEEDS = (*needed_commands(CHANNEL), ("INFO",), ("CONFIG", "GET", "*append*"))
 
-# This script call serves only to measure response times, and must have no effect. holdfast's quorum scripts return at
-# once unless their last argument is the server's `run_id` from INFO. So this call passes "holdfast doctor" instead.
+# This script call only measures response times, so we deliberately make the script return early. The script expects the
+# server's `run_id` as its last argument, and does nothing if that is wrong. We pass "holdfast doctor" there.
 CALL = ScriptCall(
     scripts.SCAN, 7, bulk("2") + NODE_KEYS + b"".join(map(bulk, ("0", "", "0", "holdfast doctor")))
 ).by_sha()

@@ -162,8 +162,8 @@ class QuorumLink:
 
     def watch(self, turnstile: Turnstile, timeout_s: float = LISTEN_S) -> None:
         raise Unsupported(
-            "the quorum engine has no groups, so processes cannot be watched as they join or leave: for "
-            "group membership, use another backend, such as a single Redis server"
+            "the quorum engine has no groups: with a quorum of Redis servers, holdfast cannot track which "
+            "processes join or leave a group; use another backend for that, such as a single Redis server"
         )
 
     def unwatch(self, turnstile: Turnstile) -> None:

@@ -90,11 +90,12 @@ def _view(rows: Sequence[Sequence[Any]]) -> ClaimView:
 def list_all(
     size: int, space: str, prefix: str, keys_of: Callable[[Turnstile], bytes]
 ) -> Operation[Sequence[Turnstile]]:
-    """Return the locks in use whose full name, such as "lock:invoice", starts with ``prefix``.
-    They are sorted by that name.
+    """Return the locks that are in use, sorted by name. Names have the form "lock:invoice".
 
-    ``size`` is the number of Redis servers. ``space`` is the prefix of all Redis keys in this namespace. ``keys_of``
-    returns the encoded Redis keys of a lock.
+    - ``size`` is the number of Redis servers.
+    - ``space`` selects the namespace to search. All Redis keys in that namespace start with it.
+    - ``prefix`` is a filter: only locks whose names start with it are returned.
+    - ``keys_of`` is a function that returns the encoded Redis keys of a lock.
     """
     names = yield from _names(size, space, prefix)
     found = yield from _status(size, names, keys_of)

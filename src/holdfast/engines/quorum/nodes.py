@@ -40,15 +40,16 @@ they have lost their data.
 """
 
 NOT_ASKED = Unavailable(
-    "this Redis server was skipped, because the request was meant only for other servers; this is not a "
-    "failure of the server"
+    "no reply from this Redis server, because the request was sent only to other servers; the server has not "
+    "failed, and needs no attention"
 )
 
 _TWO = bulk("2")
 NODE_KEYS = bulk(f"{CHANNELS}quorum:node") + bulk(f"{CHANNELS}quorum:numbers")
-"""The first two keys of every Lua script call on a quorum server, encoded in the Redis protocol.
+"""The values of KEYS[1] and KEYS[2] for the Lua scripts that run on each Redis server of a quorum. They are already
+encoded in the Redis protocol.
 
-One key holds holdfast's bookkeeping about the server. The other holds the counters for fencing tokens.
+The first key holds the server's status, such as whether it may vote. The second holds the counters for fencing tokens.
 """
 
 MUST_RUN = (scripts.UNDO, scripts.LEAVE)
@@ -238,11 +239,11 @@ class QuorumNodes(NodeGroup[int]):
     ) -> Operation[T]:
         """Run an operation on the Redis quorum, and return its result. The function ``start`` creates the operation.
 
-        A server that has lost its data is excluded from the quorum for a while. This method first tries to bring such
-        servers back, which is called readmission.
+        A server that has lost its data is excluded from the quorum for a while. Before the operation, this method
+        tries to readmit such servers.
 
-        If the operation fails and a server is still excluded, both steps are tried once more. There is no retry if
-        ``is_late()`` reports that time has run out.
+        If the operation fails while a server is still excluded, the method tries to readmit it again, and repeats the
+        operation once. There is no retry if ``is_late()`` reports that time has run out.
         """
         if self._may_readmit():
             yield from self.readmit()

@@ -8,6 +8,9 @@ a majority returns the same number, and no server returns a higher one, that num
 writes the highest number back to the servers. That number becomes the token once a majority confirms it. A server
 confirms only while this attempt still holds the lock on that server.
 
+A client always considers its lease over before the servers do. It counts from before it sent the request, and
+subtracts the clock drift.
+
 Each holder gets a higher token than the previous one. The proof:
 
 1. Suppose client A holds the lock with token t. Then A had the lock on a majority M of the servers while
@@ -16,18 +19,19 @@ their counters were at least t.
 3. Suppose client B holds the lock later, with token u. Then a majority N granted B the lock, each server at a moment
 when it had no other holder.
 4. M and N share a server n. A server has one holder at a time, so either A or B had the lock on n first.
-5. If A was first, the counter of n was at least t when n granted the lock to B. So n returned at least t + 1. And u is
-the highest number returned, so u > t.
-6. B cannot have been first. If it were, its lease on n would have ended before A got the lock there. A client always
-considers its lease over before the server does: it counts from before sending the request, and subtracts the clock
-drift. So B would have stopped holding the lock before A held it, which contradicts step 3.
+5. B cannot have been first. Its lease on n, and so its hold on the lock, would have ended before A's began.
+But B is the later holder.
+6. So A was first, and the counter of n was at least t when n granted the lock to B. Then n returned at least t + 1. And
+u is the highest number returned, so u > t.
 
-A renewal counts only the servers that still have the holder's token. It restores the lock on another server only if
-that server has issued no higher token. If another client held the lock in between, a majority has issued higher tokens.
-Any two majorities overlap, so the renewal then fails.
+A renewal needs a majority of servers that have the holder's token. If a server no longer has the lock, the client asks
+it to grant the lock again with the same token. The server agrees only if it has issued no higher token.
 
-A server that loses its data forgets both its leases and its counters, which would violate step
-2. Two rules prevent harm:
+So a renewal cannot succeed if another client held the lock in between. That client got a higher token from a majority,
+and any two majorities overlap.
+
+A server that loses its data forgets its leases, and its counters go back. The proof would then no longer
+hold, so two more rules apply:
 
 * The server gets no vote until every lease that it may have forgotten has expired. From the moment that the loss is
 noticed, it waits for the longest TTL that any client has used. That TTL is known, because a client stores each new
@@ -107,7 +111,8 @@ class ClaimRequests(Protocol):
         """Return the request that makes one Redis server store ``number`` as the fencing token of this
         attempt to acquire the lock.
         """
-        # The server replies 1 if it has stored `number`, and 0 if this attempt no longer holds the lock there.
+        # The server replies 1 if it has stored the fencing token `number`. It replies 0 if this attempt no longer
+        # holds the lock on that server.
         ...
 
 
@@ -229,17 +234,19 @@ def leave(size: int, body: Any) -> Operation[bool]:
 
 
 class RestoredClaim(Protocol):
-    """The interface of an object that can restore a held lock on a Redis server that has lost it.
+    """An interface for building the request that gives a client its lock back on one Redis server.
 
-    The object only builds the request. The code that renews leases sends it.
+    A client holds a lock through a majority of the servers, so a single server can forget the lock while it is held.
+    The code that renews leases then sends this request to that server.
     """
 
     def regrant(self, token: int, strict: bool) -> Any:
         """Build the request that restores this client's lock, with the same fencing ``token``, on a
         Redis server that has lost it.
 
-        The server refuses if it has issued a higher token in the meantime. After a loss of data, a server may have
-        forgotten such a token. With ``strict``, it also refuses if it cannot rule that out.
+        The server refuses if it has issued a higher token in the meantime. But a server that has lost its
+        data no longer knows which tokens it issued. With ``strict``, such a server refuses whenever it
+        might have issued a higher one.
         """
         ...
 

@@ -71,8 +71,8 @@ def readmit(size: int, requests: ReadmissionRequests, known_ms: float) -> Operat
     if not forgot or len(states) < majority(size):
         return
     if len(sure) < majority(size) and size - len(forgot) >= majority(size):
-        # Fewer than a majority of the servers have confirmed that they still have their data. The servers that have not
-        # answered could complete that majority. Until they answer, let no server that lost its data rejoin the quorum.
+        # We need to hear from a majority of servers that still have their data. Too few have answered so far, but the
+        # silent ones could make up the difference. So readmit no server to the quorum yet.
         return
     known = sure if len(sure) >= majority(size) else list(states.values())
     # A server that rejoins the quorum will issue only fencing tokens above `highest`.

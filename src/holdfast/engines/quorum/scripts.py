@@ -6,8 +6,8 @@ The hash ``holdfast:quorum:node`` describes the server itself. It has these fiel
     v         the version of the storage format
     run       the run id of the Redis process that is allowed to vote
     floor     a number that every new fencing token must exceed
-    longest   the longest lease, in ms
-    whole     whether the server is known to have lost none of the data that lock holders wrote
+    longest   the longest TTL that any client has used for a lock, in ms
+    whole     1 if the server has certainly lost none of the application's stored values
     since     when a loss of the server's data was noticed
 
 The hash ``holdfast:quorum:numbers`` has the counters from which fencing tokens come. A new counter starts from the
@@ -20,11 +20,11 @@ Each lock has keys with these suffixes:
     c   a hash with the details of the waiters
     x   one key per client that has released the lock, so that a delayed copy of its lock request is refused
 
-The client appends two arguments to every script call. The first says whether the server may have lost writes:
+The client appends two arguments to every script call. The first says how durable the server's writes are:
 
-    0   yes, in a restart, because it replies before it writes to disk
-    1   no, because it writes to disk before it replies
-    2   yes, because it used to be a replica, and may have missed the last writes of its primary
+    0   the server replies before it writes to disk, so a restart can lose writes
+    1   the server writes to disk before it replies, so it loses no writes
+    2   the server used to be a replica, so it may have missed the last writes of its primary
 
 The second is the server's current run id. If it differs from ``run``, the server has restarted or lost its data. The
 scripts then reply ``Q`` and do nothing, until the server is readmitted to the quorum.
@@ -286,9 +286,9 @@ return table.concat(replies, ' ')
 """,
 )
 
-# This script restores a client's lock, with its original fencing token, on a server that no longer has the lock. It
-# takes the arguments of the script TAKE, then the token and a flag `strict`. It refuses if the server has issued a
-# higher token. With `strict`, it also refuses if the server might have forgotten a higher token in a loss of data.
+# This script restores a client's lock, with its original fencing token, on a server that no longer has the lock. The
+# arguments are the client's lock request, the token, and a flag `strict`. The script refuses if the server has issued a
+# higher token. A server that once lost its data cannot always be sure of that. With `strict`, it refuses when in doubt.
 REGRANT = Script(
     LAYOUT_LINE,
     NODE,
@@ -376,7 +376,8 @@ return {counts and 1 or 0, string.format('%.0f', highest), longest or '0', since
 #   1. the time at which the loss was noticed
 #   2. the highest fencing token that a majority of the servers has issued
 #   3. the longest lease TTL in ms
-#   4. '1' if it is certain that the lost data included no values written by lock holders
+#   4. '1' if the server cannot have lost any of the application's stored values. Only then can a reader trust that a
+#      value that is missing on this server was never written to it.
 ADMIT = Script(
     LAYOUT_LINE,
     r"""

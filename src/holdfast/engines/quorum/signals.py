@@ -148,10 +148,12 @@ class AsyncQuorumSubscribers:
     async def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
         """Subscribe to notifications about locks (for example, that one is free) on all Redis servers of the quorum,
         and pass them to the callback ``deliver``.
+
+        The callback ``resync`` is called whenever notifications may have been missed.
+
+        Wait up to ``timeout_s`` seconds for a majority of the servers to confirm the subscription. Return True for a
+        new subscription, and False if an earlier call had already subscribed.
         """
-        # Wait until a majority of the servers has confirmed the subscription. The result is True for a new
-        # subscription, and False if an earlier call had already subscribed. `resync` is called whenever
-        # notifications may have been missed.
         subscription = self._subscription
         subscription.votes.deliver, subscription.resync = deliver, resync
         self._subscribers.start()

@@ -153,8 +153,11 @@ class RedisEngine:
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool, *, direct: bool = False) -> Request[ClaimStatus]:
         """Build the Redis request that acquires the lock ``turnstile``, or joins its queue if it is taken.
 
-        ``claim`` has the details of the wanted lease, such as its id and TTL. With ``nowait``, the client does not join
-        the queue. ``direct`` skips the test for a Redis cluster that a client's first request normally includes.
+        ``claim`` has the details of the wanted lease, such as its id and TTL. With ``nowait``, the
+        client does not join the queue.
+
+        A client's first request also detects whether the server is a Redis cluster. Pass
+        ``direct=True`` to skip that detection.
         """
         # Some services look like a single Redis server, but refuse a script whose keys are in different hash slots. A
         # client's first lock request detects that, and then switches to the key names for clusters.

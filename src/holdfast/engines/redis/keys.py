@@ -29,8 +29,8 @@ class RedisTurnstileKeys(NamedTuple):
     """The Redis keys in which the queue of a lock is stored."""
 
     packed: bytes
-    """The names of the queue's five Redis keys, encoded in the Redis protocol and concatenated.
-    They end in h, a, w, e and t.
+    """The names of the five Redis keys that store a lock's holders, waiters and last fencing token. They are encoded in
+    the Redis protocol and joined into one byte string.
     """
 
     tombstone: bytes
@@ -58,11 +58,12 @@ class RedisLockKeys:
         self.alone = ""
         # Whether this client had to wait the last time it asked for the lock.
         self.queues = False
-        # The time at which that request's lease expires.
+        # A client that got the lock alone, with nobody waiting, can release it with a cheaper command. That is allowed
+        # only until this time, when its lease expires.
         self.alone_until = 0.0
-        # The parameters of the last lock request. `arguments` caches their encoded form, for
-        # reuse while they stay the same.
+        # The parameters of the last lock request.
         self.last: tuple[object, ...] = ()
+        # The parameters in `self.last`, encoded for Redis. The next request reuses them if its parameters are the same.
         self.arguments = b""
 
 

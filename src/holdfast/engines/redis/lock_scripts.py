@@ -10,7 +10,8 @@ Four fields of the hash describe the lock itself:
 
     v       the version of the storage format
     t       the last fencing token
-    u, m    a deadline and a TTL for the fast path (see below)
+    u       the end of the lock's reserved range of tokens (see below)
+    m       the TTL that a request must have to take the fast path (see below)
 
 The holder and the waiters are stored in one of two forms. The short form is for a holder that has had no waiter
 behind it. It is a single field:
@@ -30,7 +31,7 @@ The long form is used whenever the hash has to store more, for example a waiter.
     c<id>   the record of a holder or waiter
     n<id>   the id of the next waiter behind this one
     p<id>   the id of the previous waiter
-    x<id>   a note that this request was released: the reply to its first LEAVE_LOCK, and when the note expires
+    x<id>   marks a released request: 1 if it was in the queue, else 0, followed by the time when the mark expires
 
 A record starts with 16 digits for the time when the lease began or was renewed, and 16 digits for the token. The packed
 TTL, notification channel, owner and payload follow. Times are strings of microseconds since 1970. They all have the
@@ -38,21 +39,19 @@ same length, so they can be compared without converting them to numbers.
 
 A waiter whose lease has expired is removed when its turn comes, or when the waiter behind it asks for its status.
 
-Fencing tokens are timestamps from the server's clock, and must increase even if that clock is set back. For this
-purpose, all locks of a namespace share one key with the last token, as `scripts` explains.
+Fencing tokens are timestamps from the server's clock. They must increase even if that clock is set back, so the highest
+token is saved in a key that all locks of a namespace share.
 
-Writing that shared key on every request would be slow. So from a lock's second use on, the script writes a time ten
-seconds in the future to it. That covers all tokens that the lock will issue in those ten seconds. The script saves this
-deadline in ``u``, and the request's TTL in ``m``.
+Writing that shared key on every request would be slow. So from its second use on, a lock reserves tokens in advance.
+For example, at 12:00:00 it saves 12:00:10 as the highest token. For those ten seconds, requests with an unchanged TTL
+take a fast path. They write only to the lock's hash, and need not even extend its expiry time.
 
-Until the deadline, requests with the same TTL take a fast path. They write only to the lock's hash, and need
-not extend its expiry time.
+The lock must remember its reservation even if its hash expires, in case the clock is then set back. So ``u`` is copied
+to a separate key, which ends in ``:t`` and lasts for an hour.
 
-The deadline is also kept for an hour in a separate key of the lock, which ends in ``:t``. Tokens thus increase even if
-the hash expires and the clock is then set back to before the deadline. A lock that is used only once needs no such key.
-
-The first version of holdfast cannot read this format. While clients of that version may be running, exclusive locks are
-stored in the format of `scripts`. The scripts here then reply `OTHER`.
+The first version of holdfast cannot read the format described here. While clients of that version may be running,
+exclusive locks are stored in the format of `scripts`. The scripts here then reply with the constant `OTHER`, which
+tells the client to retry in that format.
 """
 
 from __future__ import annotations

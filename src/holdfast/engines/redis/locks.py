@@ -46,11 +46,15 @@ This is not a URL option, because that version would reject a URL with an unknow
 """
 
 MET_OLDER, MET_OLDER_AT_LOCK, EXPECTS_OLDER = bulk("1"), bulk("2"), bulk("3")
-"""Flags that tell the Lua script `scripts.ENTER` about old clients, meaning those that run the
-first version of holdfast.
+"""Flags for the Lua script that acquires a lock (`scripts.ENTER`). They tell it about old clients, meaning those that
+run the first version of holdfast.
 
-`MET_OLDER` says that this client has seen old clients on the server. `MET_OLDER_AT_LOCK` says the same, in a request
-for an exclusive lock. `EXPECTS_OLDER` says that the user has configured this client to always expect old clients.
+`MET_OLDER`: this client has seen old clients on the server.
+
+`MET_OLDER_AT_LOCK`: it has seen old clients, but wants to return to the faster format for
+exclusive locks once they are gone.
+
+`EXPECTS_OLDER`: the user has configured this client to always expect old clients.
 """
 
 
@@ -77,10 +81,11 @@ def with_argument(call: ScriptCall, argument: bytes) -> ScriptCall:
 
 
 def is_exclusive(turnstile: Turnstile) -> bool:
-    """Return whether the lock ``turnstile`` may use the faster Redis format for exclusive locks (see `lock_scripts`).
+    """Return whether ``turnstile`` is an exclusive lock that the application created. Only such locks may use the
+    faster Redis format of `lock_scripts`.
 
-    Only exclusive locks that the application created may use it. Semaphores and groups may not. Nor may holdfast's
-    internal locks, such as those of batch jobs. That lets old and new versions of holdfast work on one job together.
+    The result is False for semaphores and groups. It is also False for holdfast's internal locks, such as those of
+    batch jobs. These stay in the older format, so that old and new versions of holdfast can work on the same job.
     """
     return (
         turnstile.kind == "lock"
@@ -100,8 +105,10 @@ class LockCall(ScriptCall):
     requests: LockRequests
 
     def other(self) -> ScriptCall:
-        """Return the equivalent Lua script call for a lock that is stored in the older Redis format, the one that
-        holdfast's first version used.
+        """Return a Lua script call that does the same lock operation, but in the other storage format.
+
+        Redis stores a lock in a newer or an older format. This object is for the newer one, and the
+        result is for the older one.
         """
         raise NotImplementedError
 
@@ -157,17 +164,16 @@ class EnterCall(LockCall):
         Raises `Misuse` if other clients are using the same lock with more than one permit.
         """
         if reply[:2] == b"1 " and reply[-4:] == b" 0 0":
-            # This client got the lock, and nobody is waiting. It can then release the lock with a plain
-            # HDEL command instead of a Lua script. Remember that until the lease expires, since HDEL would
-            # not notice an expired lease.
+            # This client got the lock, and nobody is waiting. Note that, so the release can use a plain HDEL instead of
+            # a Lua script. The note is valid only until the lease expires, because HDEL does not check for expiry.
             keys, claim = self.keys, self.claim
             keys.alone, keys.alone_until, keys.queues = claim.id, now() + claim.ttl_s, False
             return ClaimStatus(State.ADMITTED, int(reply[2:-4]))
         if reply in (STORED_IN_NEWER_FORMAT, STORED_IN_OLDER_FORMAT):
             raise Unavailable(
-                "the lock request failed, because different versions of holdfast are using "
-                f"{self.turnstile.address}, and its storage format in Redis changed during the request; try "
-                "again"
+                f"the lock request failed, because the storage format of {self.turnstile.address} in Redis "
+                "changed during the request; this can happen when different versions of holdfast share a "
+                "lock; try again"
             )
         status = parse_entered(self.turnstile, reply)
         self.keys.queues = status.state is State.WAITING

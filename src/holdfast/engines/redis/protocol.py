@@ -95,9 +95,9 @@ class ScriptCall:
     """The complete Redis command as bytes, if a subclass has encoded it in advance for speed. Otherwise None."""
 
     refusal: bytes | int | None = None
-    """The reply which means that the server could not handle this call, or None if there is no such reply.
+    """The reply that means "the server cannot handle this call", or None if there is no such reply.
 
-    On getting that reply, the client sends the fallback call from the method `replacement`.
+    If the server gives that reply, the client sends ``self.replacement()`` instead.
     """
 
     def __init__(self, script: Script, count: int, rest: bytes) -> None:

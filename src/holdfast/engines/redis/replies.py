@@ -63,8 +63,8 @@ def parse_renewed(ids: list[str]) -> Callable[[bytes], dict[str, ClaimStatus]]:
     """Return a function that parses Redis's reply to a request that renews the leases ``ids``. The function returns the
     status of each lease by its id.
     """
-    # Redis stores locks in an older or a newer format, and one renewal request covers only one of them. The reply has
-    # "L" for a lease that is stored in the other format. Leave such leases out of the result.
+    # Redis stores each lock in an older or a newer format, and a renewal request handles just one format. It answers
+    # "L" for a lease in the other format. Leave such leases out of the result.
 
     def parse(reply: bytes) -> dict[str, ClaimStatus]:
         fields = reply.split(b" ")

@@ -10,8 +10,8 @@ as its capacity and its number of holders. Each holder or waiter has a record in
 * ``a``: the holders, as a sorted set ordered by the end of their lease.
 * ``w``: the waiters, as a sorted set ordered by fencing token.
 * ``e``: the waiters again, ordered by the end of their lease.
-* ``t``: the queue's last fencing token, which older versions of holdfast need. For an exclusive lock, the module
-`lock_scripts` may store a higher number here, to cover tokens that it will issue soon.
+* ``t``: the queue's last fencing token, which older versions of holdfast need. The module `lock_scripts` reserves
+tokens in advance, and may store the highest reserved token here.
 
 There are two kinds of key besides these five:
 
@@ -20,14 +20,17 @@ tombstone is a separate key, so that it can expire on its own.
 * One key keeps the last fencing token of the whole namespace for a day. Tokens come from the server's clock, and this
 key keeps them increasing even if that clock is set back. A cluster has one such key per hash slot.
 
-"Old clients" are those that run the first version of holdfast. These rules keep the scripts compatible with them:
+"Old clients" are those that run the first version of holdfast. The scripts stay compatible with them in three ways.
 
-* Old clients look for the last token only in ``t``, and keep that key an hour longer than the others. While they are in
-use, this version writes ``t`` too. It appends a space to the value, so a value without a space reveals an old client.
-* Clients of a semaphore may state different capacities, so each record includes its own. Old clients use only the
-capacity in the summary, and are refused if they state a different one. The summary has the capacity of the first waiter
-or, if nobody waits, of the latest holder.
-* Exclusive locks normally use the format described in `lock_scripts`. They use the format here
+Tokens: old clients look for the last token only in ``t``, and keep that key an hour longer than the others. So while
+they are in use, new clients write ``t`` too. New clients append a space to the value. A value without a space therefore
+shows that an old client is around.
+
+Capacities: new clients may disagree on a semaphore's capacity, so each record has its own. Old clients know only the
+capacity in the summary, and are refused if theirs differs. The summary takes its capacity from the first waiter. If
+nobody waits, it takes it from the latest holder.
+
+Exclusive locks: these normally use the format described in `lock_scripts`. They use the format here
 while old clients are in use.
 
 Keep in mind when changing a script:
@@ -304,10 +307,10 @@ end
 
 # This script adds a client to a lock's queue. A caller passes the optional ARGV[11] if it shares the server with old
 # clients, meaning those that run the first version of holdfast. The values are:
-#   1: The caller has seen old clients.
-#   2: The caller has seen old clients, and would prefer the faster storage format for exclusive locks. The script tells
-#      it to switch formats if the queue is empty and the old clients are gone.
-#   3: The user has configured the caller to always expect old clients.
+#   1: "I have seen old clients."
+#   2: "I have seen old clients. Once they are gone and the queue is empty, tell me to switch to the faster storage
+#      format for exclusive locks."
+#   3: "I am configured to always expect old clients."
 ENTER = Script(
     LAYOUT_LINE,
     _COMMON,

@@ -62,8 +62,8 @@ def put(
     ``value`` is the new main value, or None to keep the old one. ``changes`` are the updates to the entries. ``op_id``
     is a unique id for this write, so that a retry is not applied twice.
 
-    ``fence`` identifies the caller by its lock and fencing token. The write is refused if a newer lock holder has
-    become the record's writer. It is also refused if the stored version is no longer ``version``.
+    Only one lock holder at a time may write the record. ``fence`` says which holder is calling. The write is refused if
+    another holder has taken over, or if the record's version is no longer ``version``.
     """
     row = db.execute(_CELL, (name,)).fetchone()
     if row is None:

@@ -50,7 +50,9 @@ class StoredTurnstile(NamedTuple):
     # 1 if subscribers are notified whenever a client joins or leaves the lock's queue, and 0 otherwise.
     announces: int
     load: int  # The number of permits in use, summed over all holders. An exclusive lock has just one permit.
-    frontier: int  # Clients with a fencing token up to `frontier` hold the lock. The others wait.
+    # Every client gets its fencing token when it joins the queue. Those with a token up to `frontier` hold the lock,
+    # and those with a higher token are still waiting.
+    frontier: int
     # Holders are told once that another client is waiting for their lock. This field is the fencing token of the newest
     # holder that has been told. Holders with higher tokens have not been told yet.
     wanted: int
@@ -122,9 +124,9 @@ class ClaimsTransaction:
         blocked = False
         for token, weight, claim_id, inbox, size in waiting:
             if resizable:
-                # The waiter asks for `weight` permits, and assumes that the semaphore has `size` in total. Requests
-                # from the first version of holdfast have no `size`, so the current total applies. That total must be at
-                # least `weight`, or the waiter would wait forever.
+                # The waiter wants `weight` permits, and says that the semaphore has `size` in total. The first version
+                # of holdfast stores no `size`. In that case keep the current total, but raise it to `weight` if it is
+                # lower. Otherwise the waiter would wait forever.
                 capacity = size or max(capacity, weight)
             if load + weight > capacity:
                 blocked = True
@@ -159,13 +161,12 @@ class ClaimsTransaction:
         return address.startswith(_RESIZABLE, len(self.prefix))
 
     def _add_size(self, address: str, stored: StoredTurnstile, token: int, capacity: int) -> StoredTurnstile:
-        """Save the semaphore size that a waiting client has specified, ``capacity``, in the table "size".
+        """Record that a waiting client wants the semaphore ``address`` to have ``capacity`` permits in total.
 
-        Clients may specify different sizes for one semaphore, and the size of the first waiter applies. So if this
-        client is first in line, resize the semaphore now.
+        Clients may disagree on that total, and the first waiter decides. So if this client is first in
+        line, resize the semaphore now.
 
-        ``address`` is the semaphore's name, and ``token`` is the client's place in the queue. ``stored`` is the
-        semaphore's database row; the up-to-date row is returned.
+        ``token`` is the client's fencing token. ``stored`` is the semaphore's database row. Return the updated row.
         """
         self.db.execute("INSERT INTO size VALUES (?, ?, ?)", (address, token, capacity))
         if capacity == stored.capacity or self._first_waiting(address, stored) != token:

@@ -147,25 +147,24 @@ class SqliteFile:
         transaction in the same thread. The interrupted transaction is rolled back first.
         """
         try:
-            self._set_aside_interrupted()
+            self._roll_back_interrupted()
             return self._transact(work)
         finally:
             self._roll_back_unfinished()
 
-    def _set_aside_interrupted(self) -> None:
-        """Roll back this thread's open SQLite transaction, if it has one.
+    def _roll_back_interrupted(self) -> None:
+        """Roll back the SQLite transaction that a signal handler has interrupted in this thread, if there is one. The
+        transaction is retried after the handler returns.
 
-        This is called from a signal handler that needs a transaction of its own. The handler may have interrupted
-        another transaction, and SQLite allows only one writer at a time.
+        A handler calls this before it starts a transaction of its own, because SQLite allows only one writer at a time.
         """
         # No work is lost by this rollback. Once the signal handler returns, the interrupted method `_transact` retries
         # its transaction on a new connection.
         connection = self._connection
         if connection is not None and connection.in_transaction:
             try:
-                # A signal handler has interrupted a transaction, and is about to roll it back. The interrupted function
-                # will later resume on this connection, unaware of the rollback. Make the connection read-only, so that
-                # its remaining writes fail.
+                # This code runs inside a signal handler. The interrupted function will later resume on this connection,
+                # unaware of the rollback. Make the connection read-only, so that its remaining writes fail.
                 connection.execute("PRAGMA query_only = ON")
                 connection.execute("ROLLBACK")
             except sqlite3.Error as error:
@@ -301,7 +300,7 @@ class SqliteFile:
             try:
                 # If this method was called from a signal handler that interrupted a transaction, roll that
                 # transaction back before closing.
-                self._set_aside_interrupted()
+                self._roll_back_interrupted()
                 self._drop_connection()
             finally:
                 self._lock.release()

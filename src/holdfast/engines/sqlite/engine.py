@@ -36,7 +36,7 @@ CAPABILITIES = Capabilities(
     groups=True,
     survives_restart=True,
     token_survives_failover=True,
-    token_source="fencing tokens come from a counter in the file, or from the machine's time in µs",
+    token_source="fencing tokens are the machine's time in µs, or the last token + 1 if that is higher",
     min_ttl_s=0.01,
     max_value_bytes=64 << 20,
 )

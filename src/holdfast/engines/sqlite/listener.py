@@ -297,9 +297,8 @@ class SignalListener:
         """
         self._tick()
         self._paused = True
-        # This method reschedules itself only while a caller is waiting for a lock, which `watcher.needed` reports. Set
-        # `_paused` before reading that flag. A caller that starts to wait just afterwards then sees `_paused`, and
-        # restarts the periodic checks.
+        # Keep checking only while a caller is waiting for a lock. `_paused` must be set before the test below. Then a
+        # caller that starts to wait right after the test sees `_paused`, and restarts the checks.
         if self.watcher.needed and not self._is_closed():
             self._paused = False
             asyncio.get_running_loop().call_later(TICK_S, self._tick_repeatedly)

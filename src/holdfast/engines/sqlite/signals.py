@@ -116,8 +116,8 @@ class SignalSocket:
             try:
                 self._send(inbox, text.encode(errors="surrogateescape"))
             except BlockingIOError:
-                # The receiver's queue is full, so this datagram is lost. When the receiver finds that many datagrams
-                # have piled up, it checks the state of all its locks.
+                # The receiver's queue is full, so this datagram is lost. That is safe: the receiver will notice its
+                # backlog, and re-read the state of all its locks.
                 return True
             except OSError as error:
                 if error.errno in _NO_RECEIVER:

@@ -186,15 +186,14 @@ class TurnstileTransaction(ClaimsTransaction):
             (self.now + claim.ttl_s, claim.inbox, address, token),
         )
         if claim.inbox == self.inbox:
-            # This client has just renewed the queue entry, and may have taken it over from another process, whose id is
-            # `inbox`. That process may be dead. Treat it as alive for the rest of this transaction, so that no clean-up
-            # of dead processes runs for it.
+            # The queue entry now belongs to this process. `inbox` is the id of the process that owned it before,
+            # which may have died. Mark that process as alive for this transaction only, to skip the clean-up
+            # that its death would trigger.
             self.alive[inbox] = True
         if token > stored.frontier:
             stored = self._remove_dead(address, stored, self._other_processes(address, token)) or stored
             if self._is_resizable(address):
-                # Grant any free permits to the waiters, because clients that run the first version of
-                # holdfast may have failed to do so. `_remove` does that as its last step, so call it with an
-                # empty list of entries to remove.
+                # A process that runs an older version of holdfast may have left clients waiting although permits are
+                # free. Grant those permits now. `_remove` does that even when it has nothing to remove.
                 stored = self._remove(address, stored, ()) or stored
         return self._status(address, stored, token, claim.id)

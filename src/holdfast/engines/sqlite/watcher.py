@@ -32,8 +32,8 @@ class ProcessWatcher:
     def __init__(self, is_alive: Callable[[str], bool]) -> None:
         self._is_alive = is_alive
         self._expected: dict[Signal, str] = {}
-        # `expect` and `forget` may run in any thread, so they pass their changes to `tick` through this thread-safe
-        # deque. Only `tick` uses the attributes below it, so they need no mutex.
+        # `expect` and `forget` may run in any thread, so they only append to this thread-safe deque. `tick` applies the
+        # changes. No other method uses the remaining attributes, so they need no mutex.
         self._changes: deque[tuple[str, Signal, Iterable[str] | None]] = deque()
         # Maps each lock's address to this client's requests that are waiting for it, oldest first. A request is
         # represented by the `Signal` to send in order to wake it. The inner dict serves as an ordered set.
@@ -44,24 +44,25 @@ class ProcessWatcher:
 
     @property
     def needed(self) -> bool:
-        """True while the client is waiting for a lock. Only then does it need to check whether the
-        processes ahead of it are alive.
+        """Whether checks for dead processes are needed. They are needed only while this
+        client is waiting for a lock.
         """
         return bool(self._expected)
 
     def expect(self, address: str, waiter: Signal, inboxes: Iterable[str]) -> None:
         """Start to monitor the processes that are ahead of this client in the queue of the lock ``address``.
 
-        ``inboxes`` identifies those processes by the names of their notification sockets. ``waiter`` stands for this
-        client's waiting lock request: it is the message to deliver to that request if one of them dies.
+        ``inboxes`` are the ids of those processes. If one of them dies, the client is woken with
+        the notification ``waiter``.
         """
         self._expected[waiter] = address
         self._changes.append((address, waiter, inboxes))
 
     def forget(self, waiter: Signal) -> None:
-        """Stop monitoring other processes on behalf of a lock request that is no longer waiting.
+        """Stop checking whether the processes ahead in a lock's queue have died, because this client
+        no longer waits behind them.
 
-        ``waiter`` identifies the request. It is the value that was passed to `expect` when the wait began.
+        ``waiter`` is the value that was passed to `expect` when the wait began.
         """
         address = self._expected.pop(waiter, None)
         if address is not None:

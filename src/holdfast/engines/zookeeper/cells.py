@@ -59,7 +59,7 @@ class CellHeader(NamedTuple):
     # One write can set or delete several keys. `applied` has one digit per key of the last write: 1 if the change took
     # effect, and 0 if not. For example, deleting a key that does not exist gives 0.
     applied: str
-    # This is ZooKeeper's own version number for the znode that stores this header.
+    # This is ZooKeeper's own version number for the znode that stores the fields above.
     node_version: int
 
     def pack(self) -> bytes:
@@ -69,9 +69,9 @@ class CellHeader(NamedTuple):
 
     @property
     def reply(self) -> CellReply:
-        """The result of the last write to a stored value, rebuilt from the fields of this header.
+        """The reply to the most recent write of a stored value, rebuilt from the value's metadata.
 
-        If the writer retries that write, it gets this result, and nothing is written twice.
+        A client that retries that write gets this reply again, and nothing is written twice.
         """
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)

@@ -175,9 +175,9 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         write = self._new_write(requests)
         if self._was_interrupted:
             return False
-        # `write` is a batch of encoded requests whose ids are already assigned. A signal handler that sends requests
-        # must not reuse those ids. Storing the batch here makes such a handler send it first. There is no race, because
-        # Python runs no handler between the check above and this assignment.
+        # The requests in `write` already have their ids, and a signal handler that sends requests must not reuse them.
+        # So store `write` where a handler will find it and send it first. Python runs no handler between the `if` and
+        # this assignment, so there is no race.
         self._write_begun = write
         self._finish_write()
         return True
@@ -203,7 +203,8 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
             write.sent.extend(write.sending)
         unsent = write.data[sum(write.sent) :]
         if self._write_begun is write:
-            # No signal handler has finished this write in the meantime, so record its result here.
+            # A signal handler that interrupts this method sends the pending data itself, and changes `_write_begun`.
+            # That has not happened, so record the result here.
             self._write_begun, self._unsent, self._xid = None, unsent, write.xid
 
     def stop_writing(self) -> None:

@@ -5,8 +5,8 @@ Each lock request is an ephemeral znode. A waiting request watches the znodes of
 A znode has no TTL of its own. ZooKeeper deletes it when the client's session ends, and only the clock of ZooKeeper's
 leader decides when that is. A client therefore opens a separate session for each lease TTL that it uses.
 
-A lease is renewed whenever the leader confirms that the session is alive. The session timeout is set longer than the
-lease's TTL, as a safety margin. The margin is needed because the client's heartbeats may reach the leader late.
+To renew a lease, the client has ZooKeeper's leader confirm that the session is still alive. The client's heartbeats may
+reach the leader late. To allow for that, the session timeout is longer than the lease's TTL.
 """
 
 from __future__ import annotations

@@ -4,16 +4,18 @@ The names alone decide who holds the lock. There are three kinds:
 
     1c!CAPACITY!WEIGHT!A!ID!SEQUENCE   an ephemeral request for WEIGHT of the lock's CAPACITY permits
     1x!EXISTED!ID                      a tombstone, which marks a request as released
-    1w!SEQUENCE                        a hint to the current holders that another client wants the lock
+    1w!LAST                            a hint to the current holders that another client wants the lock
 
-The leading 1 is the format version. ID identifies a request. It is percent-encoded, so that it contains no '!' or '/'.
-SEQUENCE is the number that ZooKeeper appends to a sequential znode, and gives the order of arrival.
+The parts of the names are:
 
-A is 'a' if clients can subscribe to changes of the queue, else '-'. EXISTED is 1 if the request was in the queue
-when it was released, else 0.
+    1          the format version
+    A          'a' if the queue announces its changes to subscribers, else '-'
+    ID         the request's id, percent-encoded so that it contains no '!' or '/'
+    SEQUENCE   the number that ZooKeeper appends to a sequential znode; it gives the order of arrival
+    EXISTED    1 if the request was in the queue when it was released, else 0
+    LAST       the SEQUENCE of the newest holder when the hint was created
 
-A client leaves a hint when it finds the lock taken and does not wait. The hint applies to all holders whose sequence
-number is at most the one in its name.
+A client leaves a hint when it finds the lock taken and does not wait. The hint applies to all holders up to LAST.
 """
 
 from __future__ import annotations
@@ -173,10 +175,9 @@ class ClaimQueue:
         return self.admitted < len(self) or self.is_marked(self.claim(self.names[name]))
 
     def is_marked(self, claim: QueuedClaim) -> bool:
-        """Return whether the lock holder ``claim`` has blocked someone's attempt to get the lock without waiting.
+        """Return whether a marker znode tells the lock holder ``claim`` that another client wanted the lock.
 
-        A client whose attempt fails in that way does not stay in the lock's queue. It leaves a marker znode instead,
-        which this method looks for.
+        A client leaves such a marker when it finds the lock taken and chooses not to wait.
         """
         return self._marked is not None and _distance(claim.sequence, self._marked) >= 0
 

@@ -41,8 +41,8 @@ class OwnClaim:
         self.parent = parent
         self.path = path
         self.token = token
-        # True once the application has been told that this lock request is holding or waiting. From then on, a repeat
-        # of the request must not delete this znode, even if the repeat says not to wait.
+        # A non-blocking attempt to acquire deletes its znode again if the lock is taken. This flag prevents that when
+        # the attempt is a repeat. It is set once the caller has been told that it holds the lock or is in the queue.
         self.settled = False
         self.admitted = False
         # Whether this client had to wait for the lock, in which case others may be waiting behind it.
@@ -54,8 +54,8 @@ class OwnClaim:
         # The znodes that this lock request watches, by name. Several requests of one client can share a watch, so each
         # value is the set of all requests that share it.
         self.watched: dict[str, set[OwnClaim]] = {}
-        # The name of the entry directly ahead in the queue, if its release is certain to give this client the lock.
-        # Otherwise this is ''. For example, a writer behind several readers must wait for all of them.
+        # The name of the queue entry directly ahead, if this client gets the lock as soon as that entry leaves. It is
+        # '' if other entries can still block this client, as with a writer behind several readers.
         self.predecessor = ""
 
     @property

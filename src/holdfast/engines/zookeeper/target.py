@@ -171,8 +171,8 @@ def _session_timeout_s(options: dict[str, str]) -> float:
     if "session_timeout_s" in options:
         if "ttl_s" in options:
             raise Misuse(
-                "ttl_s and session_timeout_s cannot both be set, because each is computed from the other: give "
-                "only one of them"
+                "ttl_s and session_timeout_s cannot both be set, because both control the length of the "
+                "ZooKeeper session: give only one of them"
             )
         return _checked_length(_seconds(options, "session_timeout_s"))
     ttl_s = _seconds(options, "ttl_s") if "ttl_s" in options else DEFAULT_TTL_S

@@ -292,7 +292,7 @@ class TurnstileOperations:
         """
         state = self.state
         # The tombstone node records that the lock request has ended, so that a delayed message cannot queue it again.
-        # It may vanish with this session, because ZooKeeper ignores the messages of a session that has ended.
+        # An ephemeral node is enough, because ZooKeeper ignores a session's messages once the session has ended.
         tombstone = f"{parent}/{tombstone_name(claim_id, existed)}"
         steps: list[Any] = [Create(tombstone, b"", state.target.acl, EPHEMERAL)]
         if queued is not None:

@@ -59,8 +59,8 @@ class SchedulerCandidate:
         self._election = election
         self._leadership: Leadership | None = None
         self._has_led = False
-        """Whether this scheduler has won the leader election in its current attempt. It stays true after leadership
-        ends, until the next attempt is prepared.
+        """Whether this scheduler has just been the leader, or still is. It is reset before the scheduler
+        enters the election again.
         """
         self._last_runs = LastRuns()
         self._present: set[str] = set()
@@ -73,22 +73,25 @@ class SchedulerCandidate:
         self._leads_since = 0.0
         """When this scheduler began to lead, in seconds since 1970."""
         self._gap_s = 0.0
-        """The estimated number of seconds without a leading scheduler, just before this one was elected.
+        """For about how many seconds no scheduler was the leader, just before this one was elected. Time before this
+        scheduler started is not counted.
 
-        It excludes any time before this scheduler started. Runs that became due in that gap may start this much later.
+        If a job became due before the election, its misfire grace time is extended by this amount.
         """
         self._private_gap_s = 0.0
-        """The extra seconds by which an in-memory job may start late, if it became due before this
-        scheduler was elected leader.
+        """The seconds to add to the misfire grace time of an in-memory job that became due before
+        this scheduler was elected.
 
-        It is at least twice the lease's TTL, because the job may have become due before this process even started.
+        This process cannot tell how long there was no leader before it started. So it allows at least twice
+        the TTL of the leader's lock.
         """
         self._look_s = LOOK_S
         self._delay_s = 0.0
-        """The extra seconds to add to each job's misfire grace time, so that APScheduler does not skip a run that the
-        leader itself has delayed.
+        """The seconds to add to each job's misfire grace time, so that APScheduler does not skip a job that
+        this scheduler starts late.
 
-        Such a delay happens when the leader finds a new job by polling, or retries after an error.
+        That can happen when starting the job failed and has to be retried. It can also happen when another process
+        added the job, since this scheduler finds it only at the next poll.
         """
         self._is_stored = False
         """Whether the latest run times of all in-memory jobs have been saved on the lock server, where the
@@ -137,9 +140,9 @@ class SchedulerCandidate:
             # Jobs that became due while there was no leader were given `_gap_s` extra seconds to start. All of them
             # have now been started, so end that allowance.
             self._gap_s = 0.0
-        # Another process may add a job that is due before the scheduler's next check. To detect that, the earliest due
-        # time is regularly compared with `_next_check_at`. Subtract 0.1 s, so that the job which the scheduler is
-        # already waiting for does not trigger an early wake-up.
+        # `_find_new_jobs` wakes the scheduler early if any job is due before `_next_check_at`. The job
+        # that the scheduler is already waiting for is due in `wait_s` seconds. Subtract 0.1 s, so that it
+        # does not count as earlier.
         self._next_check_at = float("inf") if wait_s is None else wall() + wait_s - 0.1
 
     def note_run(self, job: Any, run_time: datetime) -> None:
@@ -151,14 +154,14 @@ class SchedulerCandidate:
         self._news.set()
 
     def allowed_delay_s(self, run_time: datetime, private: bool) -> float:
-        """Return how many extra seconds a job's run may start late. ``run_time`` is when the run was due.
+        """Return how many seconds to add to a job's ``misfire_grace_time`` for the run that was due at ``run_time``.
 
-        APScheduler skips a run that is later than the job's ``misfire_grace_time``. The extra time prevents that when
-        the delay comes from a change of leader, or from the leader learning of the job late.
+        APScheduler skips a run that starts too late. The extra time prevents that if the leading scheduler has just
+        changed, or learned of the job late.
 
-        ``private`` means that the job is stored in memory. Such a job continues the previous leader's schedule, and
-        may have become due before this process started. After a change of leader, it therefore gets at least twice
-        the TTL of the leader's lock.
+        ``private`` is true for a job in an in-memory job store. Such a run may have become due before this process
+        started, during a failover of unknown length. So if it was due before this scheduler was elected, it gets at
+        least twice the TTL of the leader's lock.
         """
         if run_time.timestamp() >= self._leads_since:
             return self._delay_s
@@ -176,8 +179,9 @@ class SchedulerCandidate:
         if due is not None:
             job.modify(next_run_time=due)
         elif job.next_run_time <= now:
-            # This job is due here, but an earlier leader has already done its final run. Remove the job, so that it
-            # does not run twice. A job that is due in the future is kept: it must be a new job with an old id.
+            # This job is due here, but an earlier leader has already done its final run. Remove the job, so
+            # that it does not run twice. If it were due in the future, it would count as a new job that
+            # reuses the id, and would stay.
             log.info(
                 "removing the job %s from this scheduler, because its final run has already happened on "
                 "another machine",
@@ -244,9 +248,9 @@ class SchedulerCandidate:
         ttl_s = leadership.remaining_s
         now = monotonic()
         self._gap_s = min(now - self._waits_since, now - self._busy_at + ttl_s)
-        # The previous leader saved when each in-memory job last ran, and this scheduler continues from those times. So
-        # a run may have become due during the failover, before this process even started. `_gap_s` does not cover that
-        # time, so allow such a run to be late by two lease TTLs or more.
+        # `_gap_s` is the time without a leader, but only since this process started. An in-memory job continues from
+        # its last run under the previous leader, so it may have become due even earlier. To cover that failover, raise
+        # the allowed delay for such jobs to two lease TTLs if it is lower.
         self._private_gap_s = max(self._gap_s, 2 * ttl_s)
         self._leads_since = wall()
         self._is_stored = False

@@ -10,8 +10,8 @@ import re
 from collections.abc import Collection
 
 KEPT = 500
-"""The most last run times to keep for jobs that this scheduler does not have. Such a job may be a one-off job that has
-already run, or one that has not been added here yet.
+"""A limit on how many absent jobs keep their last run time. A job is absent if this scheduler does not have it: it may
+be a finished one-off job, or not have been added here yet.
 """
 
 RANDOM_ID = re.compile("[0-9a-f]{12}4[0-9a-f]{19}")
@@ -26,8 +26,8 @@ class LastRuns:
     def __init__(self) -> None:
         self._all: dict[str, float] = {}
         self._elsewhere: dict[str, float] = {}
-        """Maps a job's id to the time at which another process last ran that job. An entry is removed once the local
-        schedule has caught up with it.
+        """Maps a job's id to the time at which another process last ran that job. An entry is removed once this process
+        has rescheduled the job from that time, or has run the job itself.
         """
 
     def note(self, job_id: str, at: float) -> None:
@@ -49,10 +49,10 @@ class LastRuns:
                 self._all[job_id] = self._elsewhere[job_id] = at
 
     def take(self, job_id: str) -> float | None:
-        """Return the Unix time at which another process last ran the job ``job_id``. The caller computes the
-        job's next run from that time.
+        """Return the Unix time at which another process last ran the job ``job_id``, or None if no new run is known.
 
-        Each time is returned only once. Return None if there is no new one.
+        The caller computes the job's next run from that time. A second call returns None, until a
+        later run has been loaded.
         """
         return self._elsewhere.pop(job_id, None)
 

@@ -162,8 +162,8 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
                 self._another_leads = self._election.leader() is not None
             except HoldfastError as trouble:
                 log.warning(
-                    "cannot find out whether another scheduler runs the jobs; in case one does, a job that "
-                    "replaces a saved job with the same trigger keeps the saved next run time: %s",
+                    "cannot find out whether another scheduler runs the jobs, so assuming that one does; "
+                    "jobs that are already saved with the same trigger keep their next run times: %s",
                     trouble,
                 )
                 self._another_leads = True

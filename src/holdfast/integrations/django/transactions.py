@@ -81,9 +81,9 @@ class LockUntilCommit(Lock):
         for connection in connections:
             end = _TransactionEnd(hold)
             connection.on_commit(end)
-            # `_Commit.of` adds one more `on_commit` callback, which releases the locks before the other
-            # callbacks run. A Django `TestCase` never really commits, so it needs none. There it would only
-            # break tests that count callbacks.
+            # `_Commit.of` adds one more `on_commit` callback, which releases the locks before the other callbacks run.
+            # Skip that inside a Django `TestCase`. Nothing is really committed there, and an extra callback would break
+            # tests that count callbacks.
             if not any(map(_is_of_test_case, connection.atomic_blocks)):
                 _Commit.of(connection).ends.add(end)
 
@@ -143,9 +143,9 @@ class _Hold:
         self._count = count
 
     def end(self) -> None:
-        """Record that one of the database transactions around the lock's ``with`` block has ended.
+        """Record that one of the database transactions that this lock is waiting for has ended.
 
-        Release the lock if that was the last transaction and the block has been left.
+        The lock is released once all of them have ended and the code has left the lock's ``with`` block.
         """
         self._count -= 1
         if not self._count and not self.in_block and self.lock is not None:

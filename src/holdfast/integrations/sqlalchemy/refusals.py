@@ -20,7 +20,8 @@ from .rows import Fenced
 
 CHECKED = "holdfast_checked"
 """The name of an SQLAlchemy execution option that marks a statement as already checking its fencing token.
-`execute_fenced` sets it, so that its statements are not blocked.
+
+This module refuses ORM statements that change `Fenced` rows, unless they have this option. `execute_fenced` sets it.
 """
 
 
@@ -34,7 +35,7 @@ def _refuse(what: str, mapper: Mapper[Any]) -> None:
         raise Misuse(
             f"{what} would change rows of {name} without checking their fencing tokens: use "
             "execute_fenced(session, update(…), lease), or change the objects and flush the session. To skip "
-            f"the check on purpose, bypass the ORM by using {name}.__table__ in the statement"
+            f"the check on purpose, use {name}.__table__ in the statement"
         )
 
 

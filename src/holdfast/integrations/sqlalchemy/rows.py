@@ -26,9 +26,9 @@ class Fenced:
     row, set ``fence`` to the token of your lease. The flush then raises `StaleToken` if the row was already
     written with a newer token.
 
-    Set ``fence`` again in every transaction. After a commit, the session reloads the object, and ``fence`` may then
-    hold a newer writer's token. If you forget, the flush checks that token instead of yours. It then detects only
-    writers that came after the reload.
+    Set ``fence`` again in every transaction, because the session reloads the object after a commit. Suppose that your
+    token is 5, and a newer holder has written the row with 6. After the reload, ``fence`` is 6. If you leave it at
+    that, your stale write passes the check.
 
     ORM statements and bulk methods that would bypass this check raise `Misuse`. Use `execute_fenced` instead.
     """
@@ -91,7 +91,8 @@ def _check_object(mapper: Mapper[Any], connection: Connection, row: Fenced) -> N
     if "fence" in state.unloaded - state.expired_attributes:
         raise Misuse(
             f"the row {mapper.class_.__name__} {key} was read without its 'fence' column, so its fencing "
-            "token cannot be checked: load that column too, or set it to the token of your lease"
+            "token cannot be checked: load that column too, or supply the token yourself with row.fence = "
+            "lease.token"
         )
     _check_row(mapper, connection, key, row.fence)
 
@@ -104,7 +105,7 @@ def _check_row(mapper: Mapper[Any], connection: Connection, key: tuple[Any, ...]
     name = f"{mapper.class_.__name__} {key}"
     if not isinstance(token, (int, ColumnElement)):
         raise Misuse(
-            f"the attribute 'fence' of the database object {name} must be the token of your lease "
+            f"the attribute 'fence' of the SQLAlchemy object {name} must be the token of your lease "
             f"(lease.token), not {shown(token)}"
         )
     fence = mapper.columns["fence"]

@@ -43,11 +43,13 @@ def check(events: Iterable[Event], names: Iterable[str] = tuple(CHECKERS)) -> li
 def check_file(*paths: str | os.PathLike[str]) -> tuple[History, list[Verdict]]:
     """Check whether the locks kept their guarantees during a recorded fault-injection test.
 
-    Each of the ``paths`` is a file of recorded events, or a folder of such files. Return the recorded history and the
-    verdicts of the checks. Raises `history.CorruptHistory` and `OSError`.
+    Pass one or more paths, each a file of recorded events or a folder of such files. Return the recorded history and
+    the verdicts of the checks.
 
     The intended effects of a fault are not violations. For example, a holder may lose its lock if
     the test removed it by force.
+
+    Raises `history.CorruptHistory` if a file's content is invalid, and `OSError` if a file cannot be read.
     """
     from ..storm.excuses import excused
 

@@ -5,15 +5,17 @@ Request B has unfairly overtaken request A if all of these are true:
 
 * A came first: the server had confirmed A's place in the queue (a ``queued`` event) before B's
 client asked for the lock.
-* B got the lock while A still waited, and this blocked A. For a semaphore, that means that B and other later requests
-left too few permits for A.
+* B got the lock while A still waited, and this blocked A. On a semaphore, A counts as blocked if the requests that
+overtook it left too few permits for it.
 * A finally got the lock with the same fencing token that it had in the queue.
 
 A different token means that A had lost its place, because its process was paused or the server lost its data. Such
 cases are counted, but are not violations.
 
-Nothing is checked if the test recorded no ``queued`` events. All times must come from one clock, and a recorded hold
-must lie within the real one; see the module `admission`. Checking one acquisition takes O(waiters × holders) time.
+Nothing is checked if the test recorded no ``queued`` events. All times must come from one clock. A process must really
+have held a lock for the whole time that it recorded; see the module `admission`.
+
+Checking one acquisition takes O(waiters × holders) time.
 """
 
 from __future__ import annotations
@@ -35,8 +37,9 @@ class _Waiter:
     queued: Event
     weight: int
     place: int
-    """The sequence number of the newest lock request at the moment when the server confirmed this request as queued.
-    Any request with a higher number certainly came later.
+    """How many lock requests had been made by the time this one was confirmed as queued.
+
+    Requests are numbered in the order in which they are made. So any request with a higher number certainly came later.
     """
     overtaken_by: list[Event] = field(default_factory=list[Event])
 
@@ -66,10 +69,10 @@ class _Queues:
             line.setdefault(queued["id"], _Waiter(queued, 1 if weight is None else weight, self.asked))
 
     def forget(self, of: Event) -> _Waiter | None:
-        """Stop tracking a lock request, because it was granted or abandoned. Return its record, or None if it
-        was not waiting in the queue.
+        """Stop tracking a lock request, because it was granted or abandoned.
 
-        The argument ``of`` is any recorded event about that request.
+        The parameter named ``of`` is any event about that request in the test's history. Return the request's `_Waiter`
+        object, or None if it was not waiting in the queue.
         """
         self.asks.pop(of["id"], None)
         return self.waiting.get(of["key"], {}).pop(of["id"], None)

@@ -101,10 +101,12 @@ def _contradiction(model: Model, key: Name, stuck: Stuck) -> str:
     operation = stuck.operation
     states = "; or ".join(map(model.describe, stuck.states[:SHOWN_STATES]))
     more = f"; or {len(stuck.states) - SHOWN_STATES} more" if len(stuck.states) > SHOWN_STATES else ""
-    while_ = f", no matter which of the {len(stuck.open)} other pending operations took effect" if stuck.open else ""
+    while_ = (
+        f", no matter which of the {len(stuck.open)} operations pending at that time took effect" if stuck.open else ""
+    )
     return (
-        f"{operation.call['who']}'s {operation.op} of {text(key)} was {_answer(operation)}, which is "
-        f"impossible{while_}: the key's state before it was {states}{more}"
+        f"impossible result: {operation.call['who']}'s {operation.op} of {text(key)} was "
+        f"{_answer(operation)}. That cannot be explained{while_}: the key's state before it was {states}{more}"
     )
 
 

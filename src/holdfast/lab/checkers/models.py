@@ -41,13 +41,17 @@ class HistoryOperation:
     version: int | None
     token: int | None
     fence: ModelFence | None = None
-    """For a value that only a lock's holder may write: the holder's fencing token and identity, under which this read
-    or write ran. An "open" operation creates this `ModelFence`, and later operations refer to it.
+    """The lock holder's permission to write that this operation uses. It is set only for values
+    that are protected by a lock.
+
+    A holder gets its permission with an operation called "open". For that operation, this is the
+    permission that it asks for.
     """
 
 
 class ModelFence(NamedTuple):
-    """A lock holder's permission to write a stored value, as used by the linearizability checker.
+    """The linearizability checker's model of a fence. A fence identifies the one lock holder that may
+    currently write a stored value.
 
     ``token`` is the holder's fencing token, and ``claim`` is the id of its lock request.
     """
@@ -77,9 +81,9 @@ class Model(Protocol):
         ...
 
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
-        """Let this model of a stored value look at all recorded ``operations`` before the linearizability check begins.
+        """Set up this model of a stored value for checking the linearizability of the recorded ``operations``.
 
-        Call this before any other method.
+        For example, a model may note that the value is only ever incremented. Call this before any other method.
         """
         ...
 
@@ -94,13 +98,13 @@ class Model(Protocol):
         ...
 
     def over(self, state: State, operation: HistoryOperation) -> bool:
-        """Return whether it is too late for ``operation`` to take effect, now that the modelled
-        value has reached ``state``.
+        """Return whether ``operation`` can never happen once the stored value has reached ``state``.
 
-        True means that no later state allows the operation either, so the linearizability checker can forget it.
+        For example, a counter that only rises can never be read as 3 once it has reached 5. The linearizability checker
+        uses this to cut its search short.
         """
-        # Returning False is always safe, but may make the linearizability check slower. Return True only if the
-        # operation can never take effect any more.
+        # If in doubt, return False, which means "the operation may still be possible". That only makes the
+        # linearizability check slower, whereas a wrong True can make its verdict wrong.
         ...
 
     def describe(self, state: State) -> str:
@@ -202,8 +206,8 @@ class CellModel:
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
         self.drops = any(operation.op == "drop" for operation in operations)
         self.bump = int(any(operation.version is not None for operation in operations))
-        # A lock holder calls "open" to become the value's only writer. Each such call gets a `ModelFence`. Keep the
-        # fences by call id, because later operations name the "open" that they rely on.
+        # A lock holder must call "open" before it writes the value. That gives it a permission to write, a
+        # `ModelFence`. Each later operation records the id of its "open" call, so keep the permissions by that id.
         fences: dict[Any, ModelFence] = {}
         numbers: dict[tuple[int, str], int] = {}
         for operation in operations:
@@ -268,10 +272,10 @@ class CellModel:
 
 
 def _below(one: ModelFence, other: ModelFence) -> bool:
-    """Return whether the fence ``one`` is older than the fence ``other``.
+    """Return whether ``one`` is older than ``other``. Both are permissions to write a value that a lock protects.
 
-    A lock holder gets a fence each time it registers as the writer of a stored value. The fence with the lower fencing
-    token is older. If both come from the same lease, the one that was obtained first is older.
+    The permission with the lower fencing token is older. A lock holder can also get several permissions during one
+    lease, all with the same token. Of those, the one that it got first is older.
     """
     return one.token < other.token or (one[:2] == other[:2] and one.opening < other.opening)
 

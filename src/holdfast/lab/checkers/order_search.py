@@ -60,11 +60,11 @@ class Stuck:
     states: list[State]
     """The states that the key could have been in just before ``operation`` returned its impossible result."""
     open: list[HistoryOperation]
-    """The operations that might still have taken effect when ``operation`` returned. They were in progress,
-    or their outcome is unknown.
+    """The other operations that were still pending when the impossible result was returned. They were in progress or
+    had an unknown outcome, so each may or may not have taken effect by then.
     """
     before: list[HistoryOperation]
-    """The last few writes to the key that completed before ``operation`` returned."""
+    """The last few writes to the stored value that completed before the impossible result was returned."""
 
 
 def search(model: Model, operations: Sequence[HistoryOperation], most_steps: int = MOST_STEPS) -> Stuck | None:
@@ -112,8 +112,8 @@ class _Search:
         # These are the candidate explanations for the events read so far. Each is a pair: the state of the stored
         # value, and a bit mask of the pending operations that have already taken effect.
         self.configurations: set[Configuration] = {(model.initial(), 0)}
-        # These are the pending operations that cannot change the value, such as reads. Each pending operation is given
-        # a bit (1, 2, 4, ...) as its id, and that is the dict key.
+        # These are the pending operations that leave the value unchanged, such as reads. They are stored by id. Each id
+        # is a power of two, for use in bit masks.
         self.silent: dict[int, HistoryOperation] = {}
         # These are the pending operations that may change the value, such as writes. The dict key is the operation's
         # id, a single bit (1, 2, 4, ...).
@@ -121,7 +121,8 @@ class _Search:
         # This groups the ids of pending operations that are interchangeable, such as two increments. The dict key is
         # the effect that they share. Each id is a power of two, for use in bit masks.
         self.alike: dict[Hashable, list[int]] = {}
-        # This is the reverse of `alike`: it maps a pending operation's id to the key of its group there.
+        # Maps a pending operation's id to its effect, such as "increment". Operations with the same effect are
+        # interchangeable, and `alike` lists them under that effect.
         self.likes: dict[int, Hashable] = {}
         self.bits: dict[HistoryOperation, int] = {}
         self.maybe = 0  # Bit mask of the operations whose outcome is unknown.
@@ -286,10 +287,11 @@ def _effect(unknown: HistoryOperation) -> Hashable:
 
 
 def _first_attempt(refused: HistoryOperation) -> HistoryOperation:
-    """Return a made-up first attempt at the operation ``refused``: the same call, but with an unknown outcome.
+    """Return a copy of a refused operation, but with an unknown outcome. The copy stands for
+    a possible earlier attempt.
 
-    A first attempt may succeed while its reply gets lost. The client then retries, and the server may refuse the retry.
-    The linearizability checker has to allow for that.
+    For example, a write succeeds but its reply is lost. The client retries, and the server refuses the retry. The test
+    records only the refusal, although the write took effect.
     """
     return HistoryOperation(
         refused.call, None, UNKNOWN, refused.op, refused.value, None, False, None, None, refused.fence

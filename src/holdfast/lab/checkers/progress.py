@@ -3,13 +3,14 @@
 Only fault-free periods are checked. One begins with a recorded ``calm`` event, and ends with the next fault, kill or
 pause. In such a period, two rules apply:
 
-* Every request must be answered within a time limit. The wait counts from the request or from the start of the period,
-whichever is later. A request that gives up counts as answered, and a killed process needs no answer.
+* No request may hang: it must succeed, fail or be given up within a time limit. The wait counts from the request or
+from the start of the period, whichever is later. Requests of a killed process are exempt.
 * A lock must not stay free for longer than that limit while processes are waiting for it. If they keep giving up and
 asking again, their waits are added together.
 
 The limit is ``bound_s`` seconds, or the field ``progress_s`` of the test's ``start`` event if that is greater. It must
-be at least the longest lease. It must also be at least the longest queue length times the longest critical section.
+be long enough for any lease to expire, and for everyone in a queue to get a turn. For example, 10 waiters that each
+hold the lock for 2 s need at least 20 s.
 
 Each event takes O(1) time, except that a kill or the end of a fault-free period takes O(pending requests).
 """
@@ -39,8 +40,8 @@ class _Watch:
         self.longest_s = 0.0
         self.open: dict[tuple[str, Name], Event] = {}
         self.calm: Event | None = None
-        # Maps each lock to the time of its last acquisition, release or abandoned request. When the next request gives
-        # up, its wait is counted from this time at the earliest.
+        # Maps each lock to the last time at which it was acquired, became free, or a waiter gave up. Only waiting after
+        # that time is added to `vain_s` below. Overlapping waits are thus not counted twice.
         self.changed: dict[Name, float] = {}
         # Maps each lock to the total number of seconds during which it was free even though a
         # process was waiting for it.
@@ -66,16 +67,17 @@ class _Watch:
     def changes(self, key: Name, at: float) -> None:
         """Record that the lock ``key`` was acquired or became free at the time ``at``.
 
-        This shows that the lock is not stuck. So reset its total of time spent on unsuccessful requests.
+        The checker detects a stuck lock by adding up how long processes have waited for it without success. This change
+        shows that the lock works, so that sum starts again from zero.
         """
         self.changed[key] = at
         self.vain_s.pop(key, None)
 
     def gave_up(self, ask: Event, end: Event) -> None:
-        """Record that a process gave up waiting for a lock, and check whether the lock is stuck.
+        """Record that a process gave up waiting for a free lock.
 
-        A lock is stuck if it stays free for too long while requests for it keep failing. That
-        is reported as a violation.
+        A working lock is granted quickly when it is free. So report a violation if processes have been asking for too
+        long, and none of them got it.
 
         ``ask`` and ``end`` are the recorded events at which the process started and stopped waiting.
         """
@@ -96,11 +98,13 @@ class _Watch:
             )
 
     def answered(self, begin: Event, at: float, *end: Event) -> None:
-        """Report a violation if a request waited more than ``self.bound_s`` seconds for its answer. Only the time since
-        the test healed its injected faults counts.
+        """Check that a request has not waited more than ``self.bound_s`` seconds for its answer, and
+        report a violation if it has.
 
-        The wait runs from the request's event ``begin`` to the time ``at``. If the request was answered, pass the
-        answer's event as a third argument.
+        The wait runs from the request's event ``begin`` to the time ``at``. Only the time since the test healed
+        its injected faults counts.
+
+        ``*end`` is the event that recorded the answer. Omit it for a request that is still waiting.
         """
         if self.calm is None:
             return

@@ -32,8 +32,8 @@ def check(events: Iterable[Event]) -> Verdict:
     # `newest[lock][weight]` is the acquisition of `lock` that has the highest fencing token so far. There is a separate
     # entry for each `weight`, the number of permits that an acquisition takes.
     newest: dict[Name, dict[int, Event]] = {}
-    # Maps a lock request's id to the acquisition that had the highest fencing token when the request was made. The
-    # request must get a higher token than that.
+    # A lock request must get a higher fencing token than the lock had issued before the request was made. This maps
+    # each request's id to the event that recorded the token to beat.
     before: dict[Name, Event] = {}
     seen: dict[tuple[Name, int], Event] = {}
     for event in events:
@@ -60,8 +60,8 @@ def check(events: Iterable[Event]) -> Verdict:
             verdict.add(
                 "token fell",
                 (
-                    f"{began.who} acquired {text(key)} with token {token}, although {highest['who']} had earlier "
-                    f"got the higher token {highest['token']}"
+                    f"{began.who} acquired {text(key)} with token {token}, although {highest['who']} had "
+                    f"already acquired it with the higher token {highest['token']}"
                 ),
                 highest,
                 event,

@@ -176,8 +176,8 @@ class _Set:
                     verdict.add(
                         "stale",
                         (
-                            f"{call['who']} read {text(self.key)} without {text(element)}, although adding that "
-                            "element was acknowledged before the read began"
+                            f"{call['who']} read the set {text(self.key)} without finding {text(element)}, "
+                            "although adding that element was acknowledged before the read began"
                         ),
                         end,
                         call,

@@ -18,8 +18,10 @@ WINDOW_S = 0.1
 
 SUCCESSES, TROUBLES = ("own", "done"), ("gave_up", "failed", "unknown")
 WANTED = ("partition:",)
-"""Name prefixes of the locks that are assigned automatically, such as those of partitions. They should always have a
-holder. So their idle time counts as a hand-over even if no process recorded a request.
+"""Name prefixes of the locks that should always have a holder, such as the locks of partitions.
+
+The report measures how long a lock takes to pass to its next holder. Normally it does so only if that holder recorded a
+request for the lock. For these locks it always does.
 """
 
 CAUSES = {
@@ -265,11 +267,11 @@ def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin:
 
 
 def _around(title: str, text: str, key: Name, start: float, end: float, events: tuple[Event, ...] = ()) -> Moment:
-    """Return a `Moment` that covers the time from ``start`` to ``end``, plus a margin on both sides. A test report
-    shows such a period in detail.
+    """Return a time span for a test report to zoom in on, as a `Moment`. It runs from ``start`` to ``end``,
+    plus a margin on both sides.
 
-    ``title`` and ``text`` describe what happened to the lock ``key``, such as a slow hand-over. ``events`` are the
-    recorded events that show it.
+    ``title`` and ``text`` describe an incident on the lock ``key``, such as a slow hand-over. ``events`` are the
+    recorded evidence for that incident.
     """
     margin = max(0.02, (end - start) * 0.35)
     return Moment(title, text, key, max(0.0, start - margin), end + margin, events)

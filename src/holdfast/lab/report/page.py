@@ -75,7 +75,13 @@ def _side_by_side(runs: Sequence[StormRun], found: Sequence[ReportFigures]) -> l
                 *(f"{_violations(run, promised):,}" for promised in (True, False)),
             ]
         )
-    heads = ["", "turns", "faults", "share of 0.1 s windows with a successful operation", "longest standstill"]
+    heads = [
+        "",
+        "turns",
+        "faults",
+        "share of the test's 0.1 s intervals in which an operation succeeded",
+        "longest standstill",
+    ]
     heads += [
         "99 % waited less than",
         "longest lock hand-over after a holder was killed",
@@ -131,8 +137,8 @@ def _verdict(run: StormRun) -> str:
     bound = ""
     if not broken and turns:
         bound = (
-            f" 0 violations in {turns:,} acquisitions: with 95 % confidence, fewer than {_share(3 / turns)} "
-            "acquisitions go wrong."
+            f" 0 violations in {turns:,} acquisitions: with 95 % confidence, the rate of violations is below "
+            f"{_share(3 / turns)}."
         )
     kind = "verdict broken" if broken else "verdict"
     return f'<div class="{kind}"><strong>{escape(first)}</strong><br>{escape(done + bound)}</div>'
@@ -150,9 +156,11 @@ def _availability(found: ReportFigures) -> list[str]:
     some = sum(count > 0 for count in windows)
     since, still_s = found.standstill()
     content = (
-        (f"While faults were injected, at least one operation succeeded in {some:,} of {len(windows):,} "
-f"windows of 100 ms ({100 * some / len(windows):.1f} %).") if windows else "No operation ever succeeded."
-    )  # fmt: skip
+        f"While faults were injected, {some:,} of {len(windows):,} windows of 100 ms "
+        f"({100 * some / len(windows):.1f} %) had at least one successful operation."
+        if windows
+        else "No operation ever succeeded."
+    )
     if still_s:
         content += (
             f" The longest time without a successful operation was {duration(still_s)}, beginning {since:.1f} s "

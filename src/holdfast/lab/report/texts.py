@@ -11,7 +11,10 @@ PROMISES = {
     "admission": ("A lock had one holder at a time, and a semaphore no more than its permits", "admissions"),
     "tokens": ("Fencing tokens always increased, and none was used twice", "tokens"),
     "fairness": ("First come, first served", "waits"),
-    "owners": ("There was one owner at a time, and no two had the same fencing token", "ownerships"),
+    "owners": (
+        "A lock, leadership or partition had one owner at a time, each with its own fencing token",
+        "ownerships",
+    ),
     "orphans": ("At the end, no abandoned request was left in a lock's queue", "final states"),
     "progress": ("After the faults ended, requests were answered and locks were granted in time", "answers"),
     "writes": ("No acknowledged write was lost", "writes and reads"),

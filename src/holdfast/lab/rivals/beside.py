@@ -22,7 +22,8 @@ from .compare import RivalFigures, figures
 from .member import KEY
 
 ENDURED = ("pause", "kill", "leave", "cut", "silence", "slow", "step", "restart")
-"""The faults to inject when lock libraries are compared.
+"""The faults to inject when lock libraries are compared. `FAULTS` describes each one. For example, "leave" makes a
+process exit cleanly, and "step" makes its clock jump.
 
 Two faults are left out. "evict" takes a lock away by force, which only holdfast supports. "flush" wipes the server's
 data, which reveals little about a library's quality.

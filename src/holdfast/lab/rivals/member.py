@@ -40,7 +40,7 @@ class RivalCounter(Workload):
     """A test workload in which processes increment a shared counter while they hold a lock of a third-party library."""
 
     name = "counter"
-    title = "read, add one, write back, under another library's lock"
+    title = "increment a shared counter while holding another library's lock"
     checkers = ("admission", "progress")
     turnstiles = (KEY,)
     bare = (BARE,)

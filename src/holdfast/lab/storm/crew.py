@@ -147,7 +147,8 @@ class StormCrew:
                     )
             if now() > until:
                 raise HoldfastError(
-                    f"timed out after {patience_s:.0f} s: the test was waiting until {what}. {self.errors()}"
+                    f"timed out after {patience_s:.0f} s, because this condition never became true: {what}. "
+                    f"{self.errors()}"
                 )
             time.sleep(0.05)
 

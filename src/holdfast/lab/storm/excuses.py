@@ -71,9 +71,9 @@ def surely_waited(
     ``before`` and ``after`` are snapshots of the lock's queue around the eviction. ``capacity`` is the number of
     permits that the lock has. Pass ``fair=True`` if the lock is granted in queue order.
     """
-    # Add up the permits of the requests that block `claim` in both snapshots of the queue, `before` and `after`. If
-    # they leave too few permits for `claim`, it was waiting the whole time. In a fair (FIFO) queue, every earlier
-    # request blocks it. Otherwise only holders do.
+    # `before` and `after` are snapshots of the lock's queue. A request that blocks `claim` in both has blocked it the
+    # whole time. If such requests leave too few permits, `claim` cannot have held the lock. In a fair (FIFO) queue, all
+    # earlier requests count as blocking. In an unfair queue, only holders count.
     ahead = itertools.takewhile(lambda one: one.id != claim.id, before) if fair else before
     still = {one.id for one in after if fair or one.admitted}
     return sum(one.weight for one in ahead if one.id in still and (fair or one.admitted)) + claim.weight > capacity
@@ -145,11 +145,11 @@ def _opened(events: list[Event]) -> set[Name]:
 
 
 def _in_epochs(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
-    """Yield a test's recorded ``events``, but give each counter and set a new name after every
+    """Yield a test's recorded ``events``, with the keys of its counters and sets renamed after every
     wipe of the servers' data.
 
-    A wipe empties the counters and sets on purpose. The checkers treat a new name as a new, empty object, so they do
-    not report lost writes. ``flushes`` are the events that recorded the wipes.
+    A wipe empties the stored data on purpose. The checkers treat a new key as a new, empty object, so they do not
+    report lost writes. ``flushes`` are the events that recorded the wipes.
     """
     opened = _opened(events)
     ends = {event["id"]: event for event in events if event["what"] in OUTCOMES}

@@ -56,6 +56,6 @@ class StormPlan:
     every_s: tuple[float, float] = (0.2, 1.2)
     """The shortest and the longest time between two faults."""
     away_at_once: int = 2
-    """The most worker processes that may be under an ongoing fault, such as a pause, at the same time."""
+    """How many worker processes may be affected at once by faults that last a while, such as pauses."""
     rival: str = ""
     """The name of another library whose locks are used; empty for holdfast's."""

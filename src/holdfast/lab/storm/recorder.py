@@ -26,11 +26,15 @@ from ...hooks.event import ENDS
 from ..history import Writer
 
 WHY = {"released": "released", "handed_over": "released", "lost": "told", "detached": "released"}
-"""Maps each client event that ends a lease to the reason that is written to the test's log."""
+"""Maps each client event that ends a lease to the reason that is written to the test's log. The reason "told" means
+that the holder was told it had lost the lock.
+"""
 
 INTERNAL_KINDS = ("assign", "partitions")
-"""The kinds of locks that holdfast uses internally to assign partitions. Tests do not record them. Their releases are
-reported only after the fact, so they would seem to be held for longer than they were.
+"""The kinds of locks that holdfast uses internally to assign partitions. Tests do not record them.
+
+The test's hook is called only after such a lock has been released. In the test's log, the lock would seem to be
+held for longer than it was.
 """
 
 

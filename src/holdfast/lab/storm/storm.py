@@ -35,8 +35,7 @@ from .workloads.base import WAIT_S
 PATIENCE_S = 5.0
 """How many seconds the main process of a fault-injection test keeps retrying a failed request to the server.
 
-It is generous because the final state is read at the very end. A slow reply on a busy machine would
-otherwise waste a long test.
+It is generous, because a long test is wasted if reading its results times out on a busy machine.
 """
 
 CALM_S = 1.0

@@ -142,8 +142,8 @@ def _observed_expiry_s(ttl_s: float) -> float:
     This is for backends such as S3, which cannot expire leases. There, a waiting client uses its own clock to
     decide that a lease has expired.
     """
-    # A waiting client starts its countdown of one TTL when it first sees the lease. That may be almost one TTL after
-    # the holder's last renewal, so the two times add up.
+    # A waiting client may first see the lease almost one TTL after the holder's last renewal. It then waits one more
+    # TTL before it treats the lease as expired. That makes two TTLs in total.
     return 2 * ttl_s * (1 + DRIFT_SHARE)
 
 

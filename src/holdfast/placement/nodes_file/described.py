@@ -148,23 +148,28 @@ class NodeList:
             self.text.wrong(at, str(wrong))
 
     def refuse_heading(self, at: Position) -> None:
-        """Raise `Misuse` if the list of nodes read from a file begins with what looks like a title or column heading.
-        ``at`` is that entry's position in the file, for the error message.
+        """Raise `Misuse` if the first node read from a file looks like a title or column heading
+        rather than a node's name.
+
+        ``at`` is the first node's position in the file. It is used only in the error message.
         """
         first, *others = self.nodes or [""]
         if not self.exact and others and self.nodes[first] == Node() and _is_heading(first, others):
             hint = (
-                f"remove that entry; if {first} really is a node, list the nodes in TOML or under a header row "
-                "such as name,weight"
+                f"remove that entry; if {first} really is a node, use a format that makes this clear: TOML, "
+                "or a table with the header row name,weight"
             )
             self.text.wrong(at, f"the first entry, {first!r}, looks like a heading rather than a node: {hint}")
 
     def described(self, options: dict[str, Any] | None = None, at: Position = None) -> DescribedNodes:
-        """Return the servers that were read from a file, together with the file's ``options``. Call this after
+        """Return a `DescribedNodes` with all servers that a file lists, and the file's ``options``. Call this after
         the whole file has been read.
 
-        Raise `Misuse` if no servers were found. That error points to ``at``, the position in the file where they were
-        expected. Also raise `Misuse` if the weight is filled in for some servers but left blank for others.
+        Raise `Misuse` if no servers were found. That error points to ``at``, the position in the
+        file where they were expected.
+
+        A file may give each server a weight. Also raise `Misuse` if it does so for some servers, but leaves
+        the weight blank for others.
         """
         if not self.nodes:
             self.text.wrong(at, "there are no nodes")

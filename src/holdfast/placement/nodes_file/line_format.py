@@ -58,8 +58,9 @@ def read_names(text: NamedText, *, exact: bool = True) -> DescribedNodes:
             text.wrong(
                 start,
                 (
-                    f"cannot tell whether {word} is a node name or follows a decimal comma: write a fractional weight "
-                    f"as in a={weight}.{word}, or list the nodes in a file"
+                    f"cannot tell whether {weight},{word} is one decimal number, or a weight followed by a "
+                    f"node named {word}: write a fractional weight with a dot, as in a={weight}.{word}, or "
+                    "list the nodes in a file"
                 ),
             )
         name, weight = split_weight(word)

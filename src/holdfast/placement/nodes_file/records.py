@@ -46,7 +46,13 @@ def add_record(
         if named_by in HOST_FIELDS:
             name = _with_port(nodes.text, name, port, at)
         elif not any(field in fields for field in (*HOST_FIELDS, "url")):
-            nodes.text.wrong(at, f"node {name!r} has a port, but no host: rename the field '{named_by}' to 'host'")
+            nodes.text.wrong(
+                at,
+                (
+                    f"node {name!r} has a port, but no host: if the node's name is its host, rename the field "
+                    f"'{named_by}' to 'host'"
+                ),
+            )
     nodes.add(name, at, fields.get("weight", 1.0), fields.get("zone"))
     url = fields.get("url")
     if named_by != "url" and isinstance(name, str) and isinstance(url, str):

@@ -112,8 +112,8 @@ def _check_above(text: NamedText, header: Header, columns: int) -> None:
     at = 0
     for line in above:
         filled = [cell for cell in _cells(line, header.separator) if cell.strip()]
-        # In a table with one column, a title looks just like a node's row. Two signs together mark it as a title: it
-        # starts with a capital letter, and a blank line precedes the header.
+        # In a table with one column, a title above the table looks just like a node's row. Treat a line as a title if
+        # it starts with a capital letter, and a blank line separates it from the table's header row.
         is_title = line.startswith(("#", "sep=")) or (columns == 1 and is_apart and line.lstrip('"')[:1].isupper())
         if len(filled) == columns and not is_title:
             text.wrong(at, "this row is above the header of the table: remove it, or put it below if it is a node")
@@ -133,7 +133,7 @@ def _check_row(text: NamedText, at: int, record: dict[str, object], separator: s
                 at,
                 (
                     f"the weight {cell} is ambiguous, because '{cell[-4]}' could mark thousands or decimals: "
-                    f"write {cell[:-4]}{cell[-3:]}, or use more or fewer decimal places"
+                    f"write {cell[:-4]}{cell[-3:]} for thousands, or {cell}0 for decimals"
                 ),
             )
         if re.fullmatch(r"\d+,\d+", cell):

@@ -46,8 +46,8 @@ class PlannedChange(NamedTuple):
     before: StoreMap
     after: Servers
     plan: Plan
-    """Which partitions of the store would move, and between which servers. The store moves whole partitions, so the
-    "keys" in this plan are partition numbers.
+    """Which partitions (groups of keys) would move, and between which servers. A `Plan` normally lists keys, but here
+    it lists partition numbers, because the store moves whole partitions.
     """
 
     def __str__(self) -> str:
@@ -232,14 +232,14 @@ class StoreAdmin:
     def wait(
         self, timeout_s: float | None = None, *, told: Callable[[Mapping[str, str]], object] | None = None
     ) -> bool:
-        """Wait until it is safe to stop any one server of the store, as in a rolling restart. Return False if that
-        takes more than ``timeout_s`` seconds.
+        """Wait until it is safe to stop any one server of the store. Return False if that takes more
+        than ``timeout_s`` seconds.
 
-        Call this between the restarts of two servers. It waits until all servers answer and have all their data, and
-        copies missing data to them.
+        Call this between the steps of a rolling restart. Stopping a server is safe once all servers answer and have all
+        their data. While it waits, this method helps by copying missing data to the servers.
 
-        To follow the progress, pass a callback as ``told=``. It gets a dict that maps each unready server to the
-        reason, and is called again when the servers or reasons change.
+        The optional keyword argument ``told`` is a progress callback. It gets a dict that maps each unready server to
+        the reason. It is called again when the servers or reasons change.
         """
 
         def kinds(unready: Mapping[str, str]) -> dict[str, str]:
@@ -281,8 +281,9 @@ class StoreAdmin:
 
         Keys are compared in groups, called partitions. Return the number of partitions whose replicas differed.
 
-        A server that has lost its data normally stays out of service until enough other servers are available to
-        restore it. Pass ``accept_lost=True`` to put it back into service anyway. Acknowledged writes may then be lost.
+        A repair can restore a server that has lost its data only if enough other servers are available. Until then,
+        that server stays out of service. The keyword argument ``accept_lost=True`` puts it back into service anyway.
+        Acknowledged writes may then be lost.
         """
         map = self.map
         with self._connect(map) as access:
@@ -310,8 +311,8 @@ class StoreAdmin:
     @contextmanager
     def _connect(self, map: StoreMap, *, checks: bool = True) -> Generator[RunningStore]:
         """Connect to the servers of a store, and disconnect at the end of the ``with`` block."""
-        # Unless `checks` is False, connecting also probes each server and does quick maintenance, such as marking
-        # servers that have missed writes.
+        # With `checks`, connecting also runs a health check that may write to the servers. For example, it flags a
+        # server for repair if that server has missed writes.
         access = RunningStore(map, _OPTIONS, None, founds=False, checks=checks)
         try:
             yield access

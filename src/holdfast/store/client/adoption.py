@@ -55,15 +55,15 @@ async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
     found = replace(map, store=next(iter(stores)), epoch=epoch, in_cell=True)
     if replace(found, in_cell=False).is_static and found.store != _static_id(map):
         raise Misuse(
-            "the existing store was created with different settings: give the same node names, weights, "
-            "zones, replicas, quorum sizes and partitions as in the code that created it; for "
-            "ShardedStore.cache, try --replicas 2 --write 1 --read 1"
+            "cannot adopt the existing store, because it was created with different settings. Pass `holdfast "
+            "store create --adopt` the original node names, weights, zones, replicas, quorum sizes and "
+            "partitions. For a store made by ShardedStore.cache, try --replicas 2 --write 1 --read 1"
         )
     for name, marker in markers.items():
         if not marker.belongs_to(name):
             raise Misuse(
-                f"the server that you named {name} had another name in the existing store: give each node its "
-                "original name"
+                f"the node that you named {name} had another name in the existing store: give each node its "
+                "original name, as in the code or command that created the store"
             )
     for name in markers:
         await _check_records(access, found, name)
@@ -91,6 +91,7 @@ async def _check_records(access: RunningStore, map: StoreMap, name: str) -> None
             )
         if not any(name in names for names in map.sets(key.partition)):
             raise Misuse(
-                f"with the given settings, some keys now on the node {name} would belong to other nodes: "
-                "specify the same nodes, weights, zones and number of replicas as the store had before"
+                f"cannot adopt the existing store with these settings, because some keys on the node {name} "
+                "would belong to other nodes: specify the same nodes, weights, zones and number of replicas "
+                "as the store had before"
             )

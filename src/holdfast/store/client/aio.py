@@ -35,21 +35,24 @@ class ShardedStore(AsyncStoreBase):
     its own connections. The store connects when it is first used, so it may be created before a fork. Close it with
     `aclose`, or use it in an ``async with`` block.
 
-    For a fixed set of servers, pass a list of URLs as ``nodes``, or a dict that maps names to URLs or `Server` objects.
-    A URL names a Redis or Valkey server, or a file as ``sqlite:///…``.
+    There are two ways to say which servers to use:
 
-    If the set of servers can change, save their list in a central place with ``holdfast store create``. That place is a
-    backend that holdfast can use for locks, such as etcd. Connect to it with `aio.connect`, and pass the client as
-    ``nodes``. The store reads the saved list, and follows changes to it.
+    - For a fixed set of servers, pass a list of URLs as ``nodes``. To name the servers, pass a dict that maps names to
+      URLs or `Server` objects. A URL points to a Redis or Valkey server, or to a file as ``sqlite:///…``.
+    - If the set can change, run ``holdfast store create`` first. It saves the list of servers on one of holdfast's lock
+      backends, such as etcd. Connect to that backend with `aio.connect`, and pass the client as ``nodes``. The
+      store reads the saved list, and follows changes to it.
+
+    The options are:
 
     - ``replicas``: the number of nodes that store each key (default 3).
     - ``write``, ``read``: how many of these nodes a write waits for, and how many a read asks (default 2 each). No read
       returns an old value if ``read + write > replicas``.
     - ``within_s``: the timeout for a whole operation, in seconds (default 2).
-    - ``try_s``: the timeout for a single node's reply, in seconds.
+    - ``try_s``: the timeout for a single node's reply, in seconds (default 0.1).
     - ``spread``: read each key from its fastest replicas, which helps with keys that are read very often. By default, a
       key is always read from the same replicas.
-    - ``max_ejected``: the largest fraction of nodes that may be avoided at a time for not answering (default 0.5).
+    - ``max_ejected``: the store avoids nodes that do not answer, but at most this fraction of all nodes (default 0.5).
     - ``keep``: whether this process helps to maintain the store, by repairing nodes that missed writes (default True).
     - ``local``: how many values to cache in this process after reading them (default 0). Redis reports each
       write a moment after it happens, and the cached value is then dropped. No value is cached longer than
@@ -363,7 +366,7 @@ async def _run_update(running: AsyncRunningStore, operation: Callable[..., Opera
     """Run a read-modify-write ``operation`` on ``key``, and return its result. ``running`` holds the
     connections to the store's servers.
 
-    Concurrent updates of one key would conflict and need retries. So asyncio tasks that update the same
+    Concurrent updates of one key would conflict and need retries. So tasks that update the same
     key wait for each other here.
     """
     if running.time.is_doubtful:

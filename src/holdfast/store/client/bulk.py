@@ -265,8 +265,8 @@ async def delete_copies(
     Only keys that start with ``prefix`` are considered. The function ``gone`` takes a batch of keys and returns
     those that have disappeared.
     """
-    # Scan only the keys whose current value was copied from the Redis server. If an application has overwritten a key
-    # in the store since then, the key must stay. With `dry`, keys are counted but not deleted.
+    # Only imported values may be deleted, so scan only those (`copied=True`). A key that an application has overwritten
+    # since the import must stay. With `dry`, keys are counted but not deleted.
     scan, count = KeyScan(store, prefix, copied=True), 0
     while not scan.done:
         page = await next_page(store, scan)

@@ -31,7 +31,9 @@ def _eviction(status: StoreStatus) -> list[Finding]:
         why = "evicted values are lost without any error, although their writes were acknowledged"
         return [_of(wrong, unsafe(EVICTION, what, why, "set maxmemory-policy noeviction"))]
     what = f"nodes may evict the store's own metadata when their memory is full (maxmemory-policy {policies})"
-    why = "a node without its metadata is treated as empty until its data has been copied back from other nodes"
+    why = (
+        "a node that loses the key with its status counts as empty, and its data has to be copied back from other nodes"
+    )
     return [_of(wrong, risky(EVICTION, what, why, "set maxmemory-policy allkeys-lru or allkeys-lfu"))]
 
 
@@ -39,7 +41,10 @@ def _nodes(status: StoreStatus) -> list[Finding]:
     found: list[Finding] = []
     lost = [node for node in status.nodes if node.name in status.lost]
     if lost:
-        what = "nodes were restarted or lost their data, and too few up-to-date nodes are available to restore it"
+        what = (
+            "nodes lost their data or may have lost some in a restart, and too few intact nodes are available to "
+            "restore the data"
+        )
         fix = (
             "start the other nodes, or accept that acknowledged writes may be lost: "
             f"{status.map.command('repair', '--accept-loss')}"
@@ -48,7 +53,7 @@ def _nodes(status: StoreStatus) -> list[Finding]:
     bad = [node for node in status.nodes if node not in lost and (node.state != "serving" or _refuses(node))]
     if bad:
         states = "; ".join(sorted({node.trouble or node.state for node in bad}))
-        why = "the store can now tolerate fewer further node failures"
+        why = "the store has less redundancy, so another node failure could make some keys unavailable"
         fix = f"see {status.map.command('status')}"
         found.append(
             _of(bad, risky(NODES, f"{len(bad)} of {len(status.nodes)} nodes do not serve: {states}", why, fix))
@@ -63,14 +68,14 @@ def _refuses(node: NodeStatus) -> bool:
 def _persistence(status: StoreStatus) -> list[Finding]:
     forgetful = [node for node in status.nodes if node.synced is False]
     if not forgetful or not status.map.strict:
-        return [fine(PERSISTENCE, "restarting a node loses no data that must be durable")]
+        return [fine(PERSISTENCE, "restarting a node does not endanger the store's guarantees")]
     finding = note(
         PERSISTENCE,
         "nodes do not sync each write to disk",
         (
-            f"a restarted node has to copy its data back from other nodes. If {status.map.write} nodes restart at "
-            "the same time, the store is unavailable until you accept the loss of the last writes with `holdfast "
-            "store repair --accept-loss`"
+            f"a restarted node has to copy its data back from other nodes. If {status.map.write} nodes "
+            "restart at the same time, recent writes may be lost. The store is then unavailable until you "
+            "run `holdfast store repair --accept-loss`"
         ),
         (
             f"restart one node at a time, and run {status.map.command('wait')} after each; or set appendonly yes "

@@ -63,9 +63,8 @@ def from_lines(lines: Iterable[bytes]) -> Iterator[StoredItem]:
         count += 1
     if total != count:
         raise Misuse(
-            f"the export was cut off, or changed: it has {count} keys, but its last line, which states the "
-            f"number of keys, {'is missing' if total is None else f'says {total}'}; some of the {count} keys "
-            "may have been imported already"
+            f"the export was cut off, or changed: it has {count} keys, but the line with the expected total "
+            f"{'is missing' if total is None else f'says {total}'}; some keys may have been imported already"
         )
 
 

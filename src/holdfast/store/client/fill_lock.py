@@ -1,12 +1,13 @@
 """A distributed lock that lets only one process compute a value that is missing from the key-value store.
 
-The lock only avoids duplicate work, so callers can safely go on without it. They do so while the lock
-server is down. Only the first caller waits for the server to time out. After that, one caller makes a quick
-attempt every `RETRY_S` seconds.
+The lock only avoids duplicate work, so it is safe to compute the value without it. Callers
+skip the lock in three cases:
 
-While one process computes the value, the others wait for it, up to their own timeout. If the computation fails, the
-next waiting process gets the lock. The remaining processes notice that within a few seconds, and go on without the
-lock. Otherwise they might all queue up just to fail one after the other.
+- The lock server is down. Only the first caller waits for that server to time out. After that, one caller makes a quick
+  attempt every `RETRY_S` seconds.
+- A caller has waited for the lock until its own timeout.
+- The lock holder fails to compute the value, and the lock passes to the next waiter. The other waiters see the new
+  holder within a few seconds, and stop waiting. This keeps them from queuing up just to fail one after the other.
 """
 
 from __future__ import annotations
@@ -42,12 +43,14 @@ _retry_at: weakref.WeakKeyDictionary[Client | AsyncClient, float] = weakref.Weak
 
 
 def _first_wait_s(client: Client | AsyncClient, wait_s: float) -> float | None:
-    """Return the timeout, in seconds, for the first attempt to take a lock before computing a missing cache value.
+    """Return how many seconds to wait in the first attempt to take a lock, before computing a missing cache value.
+    None means "skip the lock".
 
-    Normally this is a short, fixed time for reaching the lock server (`REACH_S`), or ``wait_s`` if that is less.
-
-    While the lock server is known to be down, return None: the caller should go on without the lock. But once every
-    `RETRY_S` seconds, return 0, so that one caller checks whether the server is back.
+    - Normally, return `REACH_S`, a short time that is enough to reach the lock server. The caller's own timeout,
+      ``wait_s``, is the upper limit.
+    - While the lock server is known to be down, return None.
+    - Once every `RETRY_S` seconds of such an outage, return 0. That caller makes one quick attempt, to see
+      whether the server is back.
     """
     retry_at = _retry_at.get(client)
     if retry_at is None:
@@ -83,8 +86,8 @@ class _Wait:
         """
         now = monotonic()
         if now < self._began + self.timeout_s / 2:
-            # `acquire` fails at once if the caller already holds the lock. Nothing else makes it give up this early.
-            # Waiting any longer would therefore deadlock.
+            # The last attempt to acquire the lock gave up long before its timeout. That happens only if the caller
+            # already holds the lock. Stop, because the caller would be waiting for itself.
             return False
         holder = max((claim.token for claim in queue.admitted), default=self._holder)
         if now >= self._until or self._holder not in (None, holder):

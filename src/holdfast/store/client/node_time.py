@@ -58,7 +58,9 @@ class NodeTime:
         return abs(self._wall() - self._steady() - self._set_at) > TOLERANCE_S
 
     async def ask(self, store: StoreAccess) -> None:
-        """Ask the servers of ``store`` for their time now, and update the estimate. Do nothing if that fails."""
+        """Ask the servers of ``store`` what time it is, and update this client's estimate of their clock. Do
+        nothing if the request fails.
+        """
         began = store.now()
         with contextlib.suppress(HoldfastError):
             replies = await store.execute(probe(store.map))

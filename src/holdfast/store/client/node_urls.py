@@ -34,13 +34,16 @@ class CheckedServer(NamedTuple):
 
 
 async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -> dict[str, CheckedServer]:
-    """Check that servers of a store still have their data at their new URLs. Return what was found, by server name.
+    """Check that servers of a store still have their data at their new URLs.
 
-    ``changed`` maps the names to the servers with their new URLs. ``map`` is the store's old configuration, and
+    ``changed`` maps server names to the servers with their new URLs. ``map`` is the store's old configuration, and
     ``access`` holds the connections.
 
-    Raise `Unavailable` if a server does not answer, and `Misuse` if it holds other data. Also raise `Misuse` if a
-    different server is still running at the old URL, because clients could then write to both.
+    Return a `CheckedServer` for each name. It says whether the server has a new address, and whether it was restarted.
+
+    Raise `Unavailable` if a server does not answer. Raise `Misuse` if a new URL leads to an empty server or
+    to the wrong one. Also raise `Misuse` if a different server is still running at the old URL, because
+    clients could then write to both.
     """
     moved = {name for name, server in changed.items() if address(server.url) != address(map.servers[name].url)}
     before = await _running_servers(access, map, moved)
@@ -63,16 +66,17 @@ async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -
 
 
 async def adopt_servers(access: RunningStore, map: StoreMap, checked: Mapping[str, CheckedServer]) -> None:
-    """Tell all servers of a store that some of their URLs have changed. If a moved server may have missed writes,
-    mark it as needing repair.
+    """Tell all servers of a store that some of their URLs have changed. If a server at a new address may have missed
+    writes, mark it as needing repair.
 
-    ``access`` holds the connections, and ``map`` is the updated list of servers. ``checked`` is the
-    result of `check_servers`. For each server with a new URL, it says whether the address has changed and
-    whether the server was restarted.
+    ``access`` holds the connections, and ``map`` is the updated list of servers.
+
+    ``checked`` is the result of `check_servers`. It says which servers were restarted, and which have a new address
+    rather than, say, just a new password.
     """
     access.use_map(map)
-    # An empty write is enough to tell each server the new version number of the server list. The servers remember that
-    # number, and report it to clients that still use the old list.
+    # Every write request carries the version number of the server list, in `map.origin`. So send each server a write
+    # with no records. The servers remember the number, and report it to clients that still use the old list.
     await access.execute(send_all({name: [WriteRecords(map.origin, [])] for name in map.servers}))
     # The data may have been copied to the new address while clients were still writing to the old server. The copy
     # could lack those writes, so mark the new server as needing repair.

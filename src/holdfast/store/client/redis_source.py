@@ -100,8 +100,8 @@ class RedisSource:
         ]
         if "cluster_enabled:1" in info:
             places.append(
-                "the keys on the other primaries of this Redis Cluster; import from each of them, without "
-                "--delete, which would delete the keys imported from the rest"
+                "keys on the other primaries of this Redis Cluster. Run the import once for each primary. "
+                "Leave out --delete, or each run would delete the keys that the other runs imported"
             )
         return places
 

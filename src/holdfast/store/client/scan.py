@@ -114,12 +114,13 @@ class KeyScan:
         """Return which keys to report from ``found``, a page of records that a scan has read from one server. Deleted
         and expired keys are left out.
 
-        Each key has replicas on several servers, but should be reported only once. ``later`` has each key's records on
-        the servers that the scan has yet to visit.
+        Each key is stored on several servers, but must be reported only once. ``later`` has each key's records on the
+        servers that the scan has yet to visit. There are three cases:
 
-        - If those records all have the same version as in ``found``, skip the key. The last of
-          those servers will report it.
-        - Otherwise, report the key now if its newest record has a value. The later servers will skip it.
+        - The key has no later server. Report it now.
+        - All later servers have the same version as this server. Skip the key, because the scan will meet it again.
+        - The versions differ. Report the key now if its newest version has a value. Remember the key, so that the
+          scan ignores it from now on.
         """
         now_ms, keys = self._context.now_ms(), list[RecordKey]()
         for key, head in found.items():
@@ -193,8 +194,8 @@ class KeyScan:
         return page  # type: ignore[no-any-return]
 
     def _found_later(self, found: Mapping[RecordKey, Record]) -> Operation[dict[RecordKey, list[Record]]]:
-        """Look up the keys in ``found`` on the servers that this scan has yet to visit. If a later server has the same
-        version of a key, the scan reports the key only there.
+        """Look up the keys in ``found`` on the servers that this scan has yet to visit. The scan needs to know whether
+        it will meet a key again, to avoid reporting that key twice.
 
         Return a dict that maps each key to its records on those servers. The records have metadata only, and no values.
         """

@@ -22,7 +22,7 @@ RECHECK_S = 10.0
 """While one caller computes a missing cache value, others wait for it. At this interval, in seconds, they check
 whether a computation has failed.
 
-If so, they stop waiting and compute the value themselves. Otherwise they might each wait for their turn,
+After a failure, they stop waiting and compute the value themselves. Without the check, each might wait for its turn,
 only to fail in the same way.
 """
 

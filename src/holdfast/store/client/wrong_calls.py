@@ -17,7 +17,10 @@ C = TypeVar("C", bound=type[Any])
 
 _LIFETIME = "to make a value expire, pass ttl_s=, in seconds from now"
 _ONLY_NEW = "cas(key, value, version=None) writes only if there is no value"
-_ONLY_PRESENT = "to write only if the key exists, use update(key, lambda old: None if old is None else value)"
+_ONLY_PRESENT = (
+    "to write only if the key exists, use update(key, lambda old: None if old is None else value); a missing key "
+    "then stays missing"
+)
 _NEW_LIFETIME = "to change only the TTL and keep the value, use update(key, lambda old: old, ttl_s=seconds)"
 
 ARGUMENTS = {

@@ -1,8 +1,10 @@
 """A client-side cache for values read from the replicated key-value store. This module does no I/O.
 
-Redis notifies the client whenever a key is written (client tracking in broadcasting mode). But a write may reach only
-some of the key's replicas. So a value is cached only while enough of them send notifications. Every acknowledged write
-must reach at least one that does.
+Each Redis server notifies the client when a key is written there (client tracking in broadcasting mode). The client
+then drops the cached value.
+
+A write may reach only some of a key's replicas. So a key is cached only if the client listens to enough replicas to
+hear of every acknowledged write. For example, if a write needs 2 of 3 replicas, the client must listen to at least 2.
 
 A cached value is therefore stale only until the notification arrives. In case a connection dies unnoticed, each value
 is also dropped after a maximum age, ``most_s`` seconds.
@@ -66,8 +68,9 @@ class ValueCache:
 
         The ticket becomes invalid if the key is written meanwhile. That keeps `end_read` from caching a stale value.
         """
-        # Caching is safe only if this client will be notified of every later write to the key. Return None if too few
-        # of the key's replicas send it notifications, or if the key is moving between servers.
+        # Caching is safe only if this client will hear of every later write to the key. So do not cache if a
+        # write could bypass all servers that notify this client (`_reporting`). Do not cache a key that is
+        # moving between servers, either.
         (names, *others) = map.sets(map.partition(key))
         if others or sum(name in self._reporting for name in names) <= len(names) - map.write:
             return None
@@ -79,10 +82,11 @@ class ValueCache:
     def end_read(self, key: bytes, ticket: object, record: Record | None) -> None:
         """Finish a read of ``key`` from the servers: cache the value in ``record``, unless the key was written
         while the read was in progress.
+
+        ``ticket`` is the object that `begin_read` returned for this read. ``record`` is None if the read failed.
         """
-        # `ticket` comes from `begin_read`. If it is no longer in `_reads`, the value that was read may be stale.
-        # `record` is None if the read failed.
         with self._lock:
+            # A write to the key removes the ticket from `_reads`. So without the ticket, the value may be stale.
             if self._reads.get(key) is not ticket:
                 return
             del self._reads[key]

@@ -33,8 +33,8 @@ later ones from other servers.
 SETTLE_S = 3.0
 """How many seconds to wait before restoring a server's lost data from the other replicas.
 
-The wait lets writes in progress finish. Such a write may still count an acknowledgement from before the loss towards
-its quorum. A restore that began too early could miss that write.
+The wait lets writes in progress finish. The server may have acknowledged such a write just before the loss, and the
+writer still relies on that. The write may not have reached the other replicas yet, so an early restore could miss it.
 """
 
 
@@ -71,10 +71,11 @@ class NodeMarker(NamedTuple):
         return b" ".join((LAYOUT, text.encode()))
 
     def belongs_to(self, node: str) -> bool:
-        """Return whether this record was written for the server named ``node``.
+        """Return whether this status record was written for the server named ``node``.
 
-        Each server stores such a record about itself, so the names should match. They differ if one server is listed
-        twice under different names. They also differ if Redis replication copied the record from another server.
+        Each server of a store keeps a status record about itself. Finding another server's record there reveals a
+        mistake in the setup. Either one server is listed under two names, or Redis replication has copied the
+        record from another server.
         """
         return self.incarnation.startswith(_prefix(node))
 
@@ -90,14 +91,18 @@ class NodeMarker(NamedTuple):
 
 
 SYNCED = "synced"
-"""A placeholder that a server reports instead of its process ID if it saves every write to disk. Clients detect
-restarts by a change of that ID, but such a server loses nothing in a restart.
+"""The fixed process ID that a server reports if it saves every write to disk.
+
+Clients take a change of process ID as a sign that a server restarted and may have lost data. A server that saves every
+write loses nothing, so the fixed ID hides its restarts on purpose.
 """
 
 NEW = "first"
 """A reason why a server has no data: it is new to the store, as far as any client knows."""
 RETURNED = "back"
-"""A reason why a server needs its data restored: it was in the store before, and has lost some or all of its data."""
+"""A reason why a server needs its data restored: it is a known member of the store, and has come back with some
+or all of its data missing.
+"""
 STALE = "stale"
 """A reason why a server must start out empty: it was unreachable for too long.
 
@@ -123,10 +128,10 @@ def belongs_elsewhere(store: str) -> str:
     The text has no subject, so the caller must put the server's name in front of it.
     """
     return (
-        f"keeps the data of another store, {store}; a store with a different node list or different settings "
-        "needs another name. If only a node's address has changed, keep the node's name: see `holdfast store "
-        "set-url` or StoreAdmin.set_urls. To add or remove nodes, first save the current node list on a lock "
-        "server: see `holdfast store create --adopt`"
+        f"keeps the data of another store, {store}. A store with a different node list or different settings "
+        "needs another name. To change only a node's address, keep the node's name, and use `holdfast store "
+        "set-url` or StoreAdmin.set_urls. To add or remove nodes, first make the node list changeable with "
+        "`holdfast store create --adopt`"
     )
 
 

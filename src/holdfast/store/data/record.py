@@ -11,10 +11,10 @@ numbers, compared in this order:
 
 A record may also have a minimum version, called its *fence*. The server refuses writes below it. For example, a
 compare-and-set raises the fence when it reads the key. Older writes then cannot slip in before it writes the new value.
-A read with a fencing token does the same.
+A read with a fencing token also raises the fence.
 
-The fence is never removed. Otherwise a client could retry a refused write, find a newer value, and wrongly conclude
-that its write had succeeded and been overwritten.
+The fence is never removed, so a refused write is refused again when it is retried. Without the fence, the retry would
+only find a newer value. The client would wrongly conclude that its write had succeeded and then been overwritten.
 """
 
 from __future__ import annotations
@@ -51,7 +51,8 @@ COPY_WRITERS = 2**16
 """The number of writer IDs that are reserved for imported values. A writer ID is a random number in each value's
 version. An ID below this limit means that the value was imported, not written by a client.
 
-Clients of holdfast's first release pick any ID, even a reserved one. The range is small to make that unlikely.
+Clients of holdfast's first release do not know about the reserved IDs. The range is small, so that those clients rarely
+pick a reserved ID by chance.
 """
 
 
@@ -74,10 +75,11 @@ NONE = WriteStamp(0, 0, 0)
 
 
 def client_writer(random: float) -> int:
-    """Return a random writer ID for an ordinary write by a client. ``random`` is a random number from 0 to 1.
+    """Return a writer ID for an ordinary write by a client. The ID is the last part of a value's version number, and
+    breaks ties between concurrent writes.
 
-    The writer ID is the last part of a value's version number, and breaks ties between concurrent writes. The result is
-    at least `COPY_WRITERS`, because lower IDs have a special meaning.
+    ``random``, a number from 0 to 1, selects the ID. IDs below `COPY_WRITERS` are never returned, because they are
+    reserved for imported values.
     """
     return COPY_WRITERS + int(random * (MOST - COPY_WRITERS))
 
@@ -114,9 +116,10 @@ class Record(NamedTuple):
 
     @property
     def highest(self) -> WriteStamp:
-        """The highest version that this record mentions. A new write of the key should choose a version above it.
+        """The version that a new write of this key has to exceed.
 
-        A record has two versions: that of its value, and the minimum that the server accepts for writes.
+        Usually this is the version of the stored value. But the server may have promised to refuse all writes below
+        some higher version. The result is then that higher version.
         """
         return max(self.stamp, self.fence)
 
@@ -133,8 +136,8 @@ class Record(NamedTuple):
 
     def kept_until_ms(self, now_ms: int) -> int:
         """Return when a server may delete this record, in milliseconds since 1970 (0 for never)."""
-        # The record is kept for another `GRACE_MS` after it expires. The client that set `expires_ms` may have had a
-        # wrong clock, so never count from earlier than the server's own time, `now_ms`.
+        # An expired or deleted record is kept for a grace period, `GRACE_MS`. The period starts at `expires_ms`, or now
+        # if that time has passed. So a client with a wrong clock cannot cut the period short.
         if not self.expires_ms and self.value is not None:
             return 0
         return max(self.expires_ms, now_ms) + GRACE_MS
@@ -240,9 +243,13 @@ The minimum never goes down, so sending the same write again cannot help.
 def accept(stored: Record, new: Record) -> tuple[str, Record]:
     """Decide whether a server of the key-value store accepts the write ``new``. ``stored`` is the record that the
     server currently has for the same key.
+
+    Return the reply for the writer, and the record that the server must keep. The reply is one of:
+
+    - `KEPT`: the write is stored.
+    - `FENCED`: the write is refused, because the server has promised to accept only higher versions.
+    - `NEWER`: the server already has a newer value.
     """
-    # Return the outcome for the client, and the record that the server must keep. Each `stamp` is a version. `fence` is
-    # the lowest version that the server accepts for a write.
     if new.stamp == stored.stamp:
         return KEPT, stored._replace(fence=max(stored.fence, new.fence))
     if new.stamp < stored.fence:
@@ -254,11 +261,12 @@ def accept(stored: Record, new: Record) -> tuple[str, Record]:
 
 def promise(stored: Record, fence: WriteStamp) -> tuple[str, Record]:
     """Handle the prepare phase of Paxos for one key on one server: decide whether the server can promise to reject all
-    future writes with a version lower than ``fence``.
+    future writes with a version lower than ``fence``. ``stored`` is the server's current record of the key.
+
+    Return the answer, and the record that the server must keep. The answer is `KEPT` for yes and `FENCED` for no.
     """
-    # Return the answer, and the record that the server must keep. The answer is `KEPT` if the server agrees to refuse
-    # writes below `fence`. It is `FENCED` if the server has already seen a version at least as high.
     if fence == stored.fence and stored.stamp <= fence:
+        # The server has already made this very promise, so it agrees again.
         return KEPT, stored
     if fence <= stored.highest:
         return FENCED, stored

@@ -67,10 +67,9 @@ class ValuesReply(NamedTuple):
 class WriteRecords(NamedTuple):
     """A request to a server to write the values of some keys."""
 
-    # `origin` includes the version of the sender's server list. A request with no `records` is sent just to tell the
-    # server about a new version.
-
+    # Which store the request is for, and which version of that store's server list the sender uses.
     origin: RequestOrigin
+    # The keys and values to write. This is empty if the request only announces a new version of the server list.
     records: Sequence[tuple[RecordKey, Record]]
 
 
@@ -79,8 +78,9 @@ class WriteReply(NamedTuple):
 
     # The state of the replying server: SERVING (up to date), BEHIND (missed writes) or EMPTY (lost its data).
     state: str
-    # One outcome per value. `KEPT` means stored. `NEWER` means that the write counts, but a later one has replaced it.
-    # `FENCED` means refused, because the server has promised to accept only higher versions.
+    # One outcome per value. `KEPT` means stored. `NEWER` means that the server already has a newer value, but the
+    # reply still counts towards the write's quorum. `FENCED` means refused, because the server has promised to
+    # accept only higher versions.
     outcomes: Sequence[str]
     # One item per value. If the server did not store the value, the item is the highest version that it has seen for
     # that key. Otherwise the item is None.
@@ -103,11 +103,11 @@ class FenceReply(NamedTuple):
     The reply says whether the server agreed, and includes its current record of the key.
     """
 
-    # `outcome` is `KEPT` if the server agreed to the new minimum version. It is `FENCED` if the server has already seen
-    # a higher version of the key. In that case, `record` comes without its value.
-
     state: str
+    # The client asked the server to refuse writes to a key below some version. `KEPT` means that the server agrees.
+    # `FENCED` means that it declines, because it has already seen a higher version.
     outcome: str
+    # What the server has stored for the key. The value is left out if the server declined the request.
     record: Record
 
 
@@ -176,9 +176,11 @@ class ProbeReply(NamedTuple):
     its data and accepts writes.
     """
 
-    # The replying server's status record, as the bytes of a serialized `NodeMarker`. None if it has no such record.
+    # Each server keeps a record of which store it belongs to, and whether it has all its data. These are the raw bytes
+    # of that record, or None if the server has none.
     marker: bytes | None
-    # The names of other servers that missed writes, which this server holds for later delivery (hinted handoff).
+    # This server may be holding writes that other servers missed, to be delivered later (hinted handoff). These are the
+    # names of those other servers.
     hinted: Sequence[str]
     # The time on the server's clock.
     now_ms: int
@@ -194,12 +196,13 @@ class ProbeReply(NamedTuple):
 
 
 class JoinStore(NamedTuple):
-    """A request that makes the receiving server a member of a replicated key-value store."""
+    """A request that makes the receiving server a member of a replicated key-value store.
 
-    # `state` is the server's initial state: EMPTY if it has to wait for its data, or else SERVING. An existing member
-    # ignores this request. But a member that may have lost data in a restart joins afresh.
+    The request is meant for a new server, or for one that may have lost data in a restart. Any other server ignores it.
+    """
 
     origin: RequestOrigin
+    # The state in which the server starts: EMPTY if it has to wait for its data, or else SERVING.
     state: str
     incarnation: str
 
@@ -208,8 +211,8 @@ class ChangeState(NamedTuple):
     """A request that sets the state of a store's server, for example from "waiting for data" to "up to date". The
     server replies True if it has set the state.
 
-    ``incarnation`` is the ID that the sender expects the server to have. A server gets a new ID whenever it loses its
-    data, and then ignores this request.
+    The server ignores the request unless its current ID equals ``incarnation``. A server gets a new ID whenever it
+    loses its data, so a request from before the loss has no effect.
     """
 
     origin: RequestOrigin
@@ -219,7 +222,9 @@ class ChangeState(NamedTuple):
     """
     state: str
     new_incarnation: str = ""
-    """A new value for the server's ``incarnation`` ID, set together with the state. "" keeps the current ID."""
+    """A new ID for the server, if this request should replace its ID as well as change its state. With "", the
+    server keeps its current ID.
+    """
     age_ms: int | None = None
     """How many milliseconds ago the server was last known to be up to date. The server saves this as a timestamp. With
     None, it keeps the timestamp that it has.
@@ -328,7 +333,7 @@ class NodeRefusal(NamedTuple):
     """The reply of a server that refuses a request, for example because it belongs to another store."""
 
     # One of three constants. `UNKNOWN_NODE`: the server is not part of any store. `FOREIGN`: it belongs to another
-    # store. `LATER`: it knows a newer list of the store's servers.
+    # store. `CLIENT_OUTDATED`: it knows a newer list of the store's servers.
     why: str
     # A detail that depends on `why`. If the server belongs to another store, this is that store's ID. If it knows a
     # newer server list, this is that list's version.
@@ -341,8 +346,8 @@ has to join the store first.
 """
 FOREIGN = "foreign"
 """A reason for refusing a request: the server belongs to a different key-value store."""
-LATER = "later"
-"""A reason for refusing a request: the client's list of the store's servers is outdated."""
+CLIENT_OUTDATED = "later"
+"""A reason for refusing a request: the server knows a later version of the store's server list than the client does."""
 
 
 # The following types describe a "round": a set of requests that a client sends to several of the store's nodes at the
@@ -356,8 +361,9 @@ Answers = Mapping[str, Any]
 """The results of a batch of parallel requests, by server name. Each result is a list with one reply per request, or an
 exception if the call failed.
 
-`Unavailable` means that the server executed nothing. `OutcomeUnknown` means that it may have executed some requests. So
-may a server that has no entry, because it did not answer in time.
+- `Unavailable` means that the server executed nothing.
+- `OutcomeUnknown` means that the server may have executed some requests.
+- A missing entry means that the server did not answer in time. It may still have executed some requests.
 """
 
 

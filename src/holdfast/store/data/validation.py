@@ -90,8 +90,9 @@ def prefix_of(prefix: Key) -> bytes:
     """
     if isinstance(prefix, str) and prefix.endswith("*"):
         raise Misuse(
-            f"prefix must be the beginning of keys, not a pattern with a wildcard: use {prefix.rstrip('*')!r} "
-            f"instead (or {prefix.encode()!r} to match a literal *)"
+            "prefix must be the text that the keys start with, not a pattern with a wildcard: use "
+            f"{prefix.rstrip('*')!r} instead. If the keys contain a literal *, pass the prefix as bytes: "
+            f"{prefix.encode()!r}"
         )
     if not isinstance(prefix, str | bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(
@@ -189,8 +190,8 @@ def stamp_of(version: tuple[int, int, int]) -> WriteStamp:
     is_one = isinstance(version, tuple) and len(version) == 3  # pyright: ignore[reportUnnecessaryIsInstance]
     if not is_one or not all(map(is_whole, version)):
         raise Misuse(
-            f"version must be the version of an entry that was read (entry.version), not {shown(version)}; "
-            "pass None to require that the key has no value"
+            f"version must be entry.version from an earlier read, not {shown(version)}; pass None to require "
+            "that the key has no value"
         )
     return WriteStamp(*version)
 

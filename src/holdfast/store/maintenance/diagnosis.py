@@ -38,11 +38,11 @@ from .eviction import eviction_trouble
 from .founding import NO_HISTORY, NodeHistory, begins_as, served_before, taken_for_new, young_ms
 
 TOO_OLD_MS = GRACE_MS // 2
-"""How far a server's last repair may lag behind those of the other servers before its data is
-discarded, in milliseconds.
+"""How many milliseconds a server may be more out of date than the others before its data is discarded. This is measured
+from when each server was last known to be up to date.
 
-A server that lags further may still hold deleted keys whose tombstones the others have purged.
-Those keys would come back.
+A server that lags further may have missed deletions whose tombstones the others have purged. Keeping its data would
+bring the deleted keys back.
 """
 
 REPAIR_MS = GRACE_MS // 6
@@ -68,7 +68,9 @@ that it has fallen behind.
 JOIN = "join"
 """The server is new, or has lost data: it has to join the store."""
 FOUND = "found"
-"""A maintenance step: create the store. It is due when all configured servers are new and empty."""
+"""A maintenance step: found a new store, that is, create it. The step is due when all configured
+servers are new and empty.
+"""
 FORGOT = "forgot"
 """A maintenance step: correct the status of a server that lost its data, but was mistaken for a new server. Its data is
 then restored from the other replicas.
@@ -124,11 +126,15 @@ class Diagnosis(NamedTuple):
 
     needs: list[NodeNeed]
     markers: dict[str, NodeMarker]
-    """The status record that each server keeps about itself, by server name. Only valid members
-    of the store are included.
+    """The status record that each server keeps about itself, by server name.
+
+    A server is left out if its record cannot be relied on. For example, it may belong to another store, or may have
+    just lost data in a restart.
     """
     ages: dict[str, int]
-    """For each server in ``markers``, how many milliseconds ago it was last known to be up to date."""
+    """How many milliseconds ago each server was last known to be up to date, by server name. Only servers with a
+    reliable status record are included.
+    """
     unusable: dict[str, str]
     """The servers that the store cannot use until an operator steps in, each with the reason. For example, a server
     may belong to another store.
@@ -209,8 +215,12 @@ def _missed_writes(
     """Find the servers that consider themselves up to date, but have missed writes. For each, yield a maintenance
     task that marks it as behind.
 
-    ``replies`` and ``markers`` hold each server's health check reply and status record. ``ages`` says how many
-    milliseconds ago each was last known to be up to date. ``history`` says when each last missed a write.
+    The arguments say, for each server:
+
+    - ``replies``: whether it currently refuses writes.
+    - ``markers``: which state it believes it is in.
+    - ``ages``: how many milliseconds ago it was last known to be up to date.
+    - ``history``: when this client last saw it miss a write.
     """
     others_accept = not all(reply.refuses for reply in replies.values())
     for name, marker in markers.items():
@@ -239,10 +249,11 @@ def _empty_nodes(markers: Mapping[str, NodeMarker]) -> Iterator[NodeNeed]:
 def _too_old(map: StoreMap, name: str, age_ms: int, ages: Mapping[str, int], markers: Mapping[str, NodeMarker]) -> bool:
     """Return whether the data on the server ``name`` is so old that it must be replaced with copies from other servers.
 
-    ``age_ms`` is the time since that server was last known to be up to date. It is compared with ``ages``, the same
-    figure for the other servers.
+    ``age_ms`` is the time since that server was last known to be up to date. ``ages`` has the same figure for the other
+    servers. The data is too old if enough replicas of every key on the server are fresher by more than `TOO_OLD_MS`.
 
-    ``map`` says which servers store which keys. ``markers`` shows which servers have lost their data.
+    The replicas are looked up in ``map``, the store's configuration. A replica does not count if its status record in
+    ``markers`` shows that it has lost its data.
     """
     # This server may have the only copy of some keys. So its data may be discarded only if enough other servers have a
     # fresher copy of all of it.
@@ -266,28 +277,32 @@ def counts(marker: NodeMarker | None) -> bool:
 
 
 def complete(map: StoreMap, names: tuple[str, ...], name: str, markers: Mapping[str, NodeMarker]) -> list[str] | None:
-    """Choose the servers from which to copy one partition (group of keys) to the server ``name``. Return
-    None if too few are available.
+    """Choose servers that together have a complete copy of one partition (group of keys), with every acknowledged
+    write. Return None if too few are available.
 
-    Enough servers are chosen that every acknowledged write is on at least one of them.
+    ``names`` lists the partition's replicas, which are the candidates. ``name`` is the server that will receive the
+    copy, so it is never chosen.
 
-    ``map`` is the store's configuration. ``names`` lists the partition's replicas. ``markers`` has each server's status
-    record, which shows whether it has lost its data.
+    ``map`` is the store's configuration. ``markers`` has each server's status record, which shows
+    whether it has lost its data.
     """
     # Data can be copied only from servers that have not lost theirs. `name` is the destination, so leave it out.
     others = [other for other in names if other != name and counts(markers.get(other))]
     if not map.strict:
-        return others  # A cache may lose writes, so it can copy from however few servers are left.
+        return others  # A cache is allowed to lose writes, so it needs no minimum number of servers to copy from.
     return others[: map.covering] if len(others) >= map.covering else None
 
 
 def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[dict[int, list[str]], set[str]]:
-    """Return the partitions whose replicas have different checksums and so need repair, each
-    with the nodes to compare.
+    """Find the partitions (groups of keys) that need repair, because their replicas have different checksums.
+
+    ``map`` is the store's configuration. ``sums`` has each available node's checksum for each partition.
+
+    Return a pair:
+
+    - A dict that maps each partition that needs repair to its available replicas.
+    - The set of nodes that will be fully up to date after the repair.
     """
-    # `sums` has the checksums of each node that answered, by partition. Two things are returned. `differing` maps
-    # each partition that needs repair to the nodes to compare. `complete` is the set of nodes that will be fully up
-    # to date after that repair.
     differing: dict[int, list[str]] = {}
     complete = set(sums)
     needed = map.covering if map.strict else 1

@@ -22,8 +22,10 @@ CACHE_POLICIES = (
     "volatile-ttl",
     "volatile-random",
 )
-"""The Redis eviction policies that are allowed when the store is used as a cache. They spare the key in which a server
-keeps its own status, because that key has no TTL and is read constantly.
+"""The Redis eviction policies that are allowed when the store is used as a cache.
+
+Each server keeps its own status in a key that must not be evicted. The ``volatile-…`` policies spare that key because
+it has no TTL. The LRU and LFU policies spare it because it is read constantly.
 """
 
 
@@ -41,6 +43,6 @@ def eviction_trouble(node: ProbeReply, *, strict: bool) -> str:
             f"writes can be lost; set maxmemory-policy {NO_EVICTION}"
         )
     return (
-        f"may evict the key that holds its own status when its memory is full (maxmemory-policy {policy}); "
-        "set maxmemory-policy allkeys-lru or allkeys-lfu, which spare that key"
+        f"may evict the key with the node's status when its memory is full (maxmemory-policy {policy}); set "
+        "maxmemory-policy allkeys-lru or allkeys-lfu, which spare that key"
     )

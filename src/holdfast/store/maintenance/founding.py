@@ -5,15 +5,13 @@ The difference matters because a store may be created only on new servers. There
 - An operator runs `holdfast store create`, once. That saves the list of servers in a central place.
 - The program has a fixed list of servers. The first client that reaches them all creates the store.
 
-The second way has a risk. If all servers lose their data, a client could create the store again and hide the loss. That
-is acceptable for a cache, but not for a store that promises to keep acknowledged writes. Such a store is not created
-again in either of these cases:
+The second way has a risk. After the servers have lost data, a client could create the store again and so hide the loss.
+For a cache, that is acceptable. A store that promises to keep acknowledged writes has three safeguards:
 
-- A server still has its status record (`NodeMarker`).
-- A running client remembers that the servers were in use (`NodeHistory`).
-
-Running clients check the servers about once a second. To give them time to notice a loss, such a store is created only
-on servers that have been up for a few seconds.
+- It is not created if any server still has a status record (`NodeMarker`) that shows earlier use.
+- It is not created if a running client remembers that the servers were in use (`NodeHistory`).
+- It is created only on servers that have been up for a few seconds. Running clients check the servers about once a
+  second, so they have time to notice a loss.
 """
 
 from __future__ import annotations
@@ -31,10 +29,11 @@ running clients time to notice if the servers have in fact lost an existing stor
 """
 
 LATELY_S = 2 * SETTLE_S
-"""For how many seconds a server counts as "recently seen with its data".
+"""For how many seconds a client treats a server as "recently seen with its data". This helps to detect
+that a whole store was wiped.
 
-The period is too short for all servers to lose their data and restore it from one another. So if they all claim to be
-new within it, the data is really gone.
+Suppose that the client finds every server reset since it last looked. After a long gap, they might have been reset one
+at a time, each getting its data back from the others. This period is too short for that, so the data must be lost.
 """
 
 
@@ -58,9 +57,9 @@ def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: Nod
     """Return the names of the servers that lost their data, and were then mistaken for brand-new servers
     when they rejoined the store.
     """
-    # With a fixed list of servers (`is_static`), any client may create the store. A newly started client
-    # could do that on wiped servers, and so hide the data loss. That is a problem only if the store promises
-    # to keep its writes (`strict`).
+    # This mistake needs a server list that is fixed in the program (`is_static`). Only then can a client find empty
+    # servers and set them up as a brand-new store, unaware of the lost data. The mistake matters only if the store
+    # promises to keep its writes (`strict`).
     if not (map.is_static and map.strict):
         return []
     served = history.served
@@ -97,9 +96,9 @@ def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
 
 
 def begins_as(map: StoreMap, served: bool) -> str:
-    """Return how an empty server should join the store: as `NEW`, or as `RETURNED`, a former member that lost its data.
+    """Decide whether an empty server is new to the store (`NEW`), or is a member that has lost its data (`RETURNED`).
 
-    ``served`` says whether the store has been in use before. ``map`` is the store's configuration.
+    ``served`` is True if the store has already been in use. ``map`` is the store's configuration.
     """
     # A store that is not `strict` is only a cache, so losing data is acceptable. It need not tell a
     # wiped server from a new one.

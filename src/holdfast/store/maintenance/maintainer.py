@@ -64,8 +64,9 @@ TROUBLE = (Unavailable, OutcomeUnknown, MapOutdated)
 """Errors after which the maintenance tries again later."""
 
 AT_ONCE = (JOIN, FOUND, FORGOT, AGED, MISSED, REFRESH_MAP)
-"""The maintenance steps that are short enough to run immediately. Other steps start after a random delay, so that
-clients do not duplicate the work.
+"""The quick kinds of background maintenance on a store's servers, such as adding an empty server or
+flagging one for repair. A client does these immediately. It starts longer work after a random delay, so
+that clients do not duplicate it.
 """
 
 FOUNDING = ((JOIN, NEW), (FOUND, ""))
@@ -100,7 +101,8 @@ class StoreMaintainer:
     async def begin(self) -> None:
         """Run the first health check of the store's servers, when a client starts.
 
-        Setup that takes little time is done right away. For example, the store is created if all its servers are new.
+        Quick fixes are made right away. For example, the store is created if all its servers are new. Slow work, such
+        as copying data, is left to background maintenance.
         """
         # Empty servers are initialized as a new store only once they have been up for a few seconds. If they have only
         # just started, wait and probe them again.
@@ -115,9 +117,9 @@ class StoreMaintainer:
             self._warn(
                 "",
                 (
-                    f"its replicas have not been repaired for {hours:.1f} hours, so deleted values may have "
-                    "reappeared; running clients repair them automatically, but when there are none, run "
-                    f"`{map.command('repair')}` twice an hour"
+                    f"the store's replicas have not been repaired for {hours:.1f} hours, so a replica that "
+                    "missed a deletion may bring the value back. Repairs are automatic only while a client "
+                    f"is running. At other times, run `{map.command('repair')}` twice an hour"
                 ),
             )
 
@@ -188,8 +190,8 @@ class StoreMaintainer:
             health.probe_answered(name)
         for need in diagnosis.needs:
             if need.what in (DELIVER, MISSED):
-                # This node has missed writes, so avoid reading from it for now. Each probe extends the period if
-                # necessary. Three probe intervals leave room for a late probe.
+                # This node has missed writes, so avoid reading from it. The next health check renews this if necessary.
+                # That check may be late, so avoid the node for three check intervals.
                 health.set_aside(need.node, 3 * PROBE_S)
         for name in health.refusing.intersection(replies):
             if not replies[name].refuses:
@@ -201,7 +203,8 @@ class StoreMaintainer:
                 # This node may evict keys when its memory is full, so prefer other nodes for reads.
                 health.set_aside(name, 3 * PROBE_S)
                 if self._may_create_store:
-                    # Warn only in ordinary clients. Admin commands already report eviction in their status output.
+                    # `_may_create_store` is false for admin commands. They need no warning, because their status report
+                    # already shows that this node may evict keys.
                     self._warn(f"{name} evicts", f"node {name} {why}")
         due = self._due
         self._tries = Counter({need: tries for need, tries in self._tries.items() if need in diagnosis.needs})
@@ -243,16 +246,17 @@ class StoreMaintainer:
         elif need.what == JOIN:
             await join(access, map, name, need.detail)
             log.info(
-                "store %s: node %s joins the store (%s; first = new, back = lost its data, stale = data too "
-                "old); it has no data yet",
+                "store %s: node %s joins the store, and has no data yet. The reason is '%s' ('first' means "
+                "that the node is new, 'back' that it lost its data, and 'stale' that its data was too old "
+                "to keep)",
                 store,
                 name,
                 need.detail,
             )
         elif need.what == FOUND:
-            # Create a new store. Remember the nodes as being in use before opening them for writes,
-            # because other threads may write at once. Otherwise this client could mistake a node that lost
-            # those writes for a new one.
+            # Create a new store. Other threads may write to it as soon as `serve_all` has run. So first
+            # record in `_memory` that the nodes are in use. If a node later turns up empty, this client
+            # then knows that data was lost.
             new = {name: marker._replace(state=SERVING) for name, marker in self.diagnosis.markers.items()}
             self._memory.remember(new, access.now())
             await serve_all(access, map, self.diagnosis.markers)
@@ -260,8 +264,8 @@ class StoreMaintainer:
         elif need.what == FORGOT:
             await begin_again(access, map, name, incarnation, RETURNED)
             log.warning(
-                "store %s: node %s lost its data, and was mistaken for a new node; its data will be copied "
-                "back from the other nodes automatically",
+                "store %s: node %s lost its data, but a client mistook it for a new node; this is now "
+                "corrected, and its data will be copied back from the other nodes automatically",
                 store,
                 name,
             )
@@ -305,8 +309,8 @@ class StoreMaintainer:
         """Deliver the writes that the server ``name`` missed. The server ``holder`` has kept them in the meantime."""
         map, marker = self._access.map, self.diagnosis.markers.get(name)
         if marker is not None and marker.state == SERVING:
-            # Other servers held writes for this node while it was unavailable, but they may not have caught every one.
-            # So mark the node as out of date, which triggers a full comparison with the other replicas.
+            # The node has missed writes, and `holder` may have saved only some of them. So mark the node as out of
+            # date, which triggers a full comparison with the other replicas.
             await fall_behind(self._access, map, name, marker.incarnation)
         await self._pages(partial(deliver_page, map, holder, name))
 
@@ -327,16 +331,16 @@ class StoreMaintainer:
         await begin_again(access, map, name, incarnation, RETURNED)
 
     async def _fill(self, name: str, incarnation: str) -> None:
-        """Refill the server ``name``, which has lost its data, by copying from the other replicas.
+        """Copy data from the other replicas to the empty server ``name``, and then put that server back into service.
 
-        ``incarnation`` is an id that changes whenever that server loses its data.
+        ``incarnation`` is the ID that the caller last saw on the server. If the server loses its data again during the
+        copy, its ID changes, and it stays out of service.
         """
-        # Once all data has been copied, the server is marked as SERVING. That step is skipped if it has lost its
-        # data again in the meantime.
         access, map, before = self._access, self._access.map, self.diagnosis
         if before.ages.get(name, 0) <= CLAIMED_MS:
-            # Another client seems to be restoring this node's data already: `ages` holds the time since that client's
-            # last heartbeat. A node that did not answer the last probe has no entry, and is skipped too.
+            # Skip the node if another client seems to be restoring its data. Such a client keeps resetting the
+            # node's entry in `ages` to 0, as a heartbeat. Also skip a node without an entry, because it did not
+            # answer the last health check.
             return
         sources = to_fill(map, name, before.markers)
         if sources is None:
@@ -361,11 +365,11 @@ class StoreMaintainer:
             or access.map.origin != map.origin
         ):
             raise Unavailable(
-                f"copying data to node {name} has to be repeated, because another node lost its data or the "
-                "store's nodes were changed meanwhile; this happens automatically"
+                f"copying data to node {name} will be repeated automatically: during the copy, another node "
+                "lost its data or the store's nodes were changed"
             )
-        # The copied data is only as fresh as the nodes that it came from. `ages` says how long ago each of them was
-        # last known to be up to date, so take the worst case.
+        # The restored node must record how long ago its data was last known to be up to date. Its data is no fresher
+        # than the nodes that it was copied from, so use the oldest of those.
         oldest_ms = max((before.ages[source] for source in job.scanned), default=0)
         if await serve(access, map, name, incarnation, oldest_ms):
             log.info("store %s: node %s has its data back, and serves again", map.name, name)
@@ -406,10 +410,10 @@ class StoreMaintainer:
     async def _pages(
         self, page: Callable[[int], Operation[CopyPage]], renew_claim: Callable[[], Awaitable[bool]] | None = None
     ) -> None:
-        """Call ``page`` for each batch of records on one server, for example to copy them. Health
-        checks continue between batches.
+        """Process all records on one server in batches, for example to copy them. Between batches, keep up the regular
+        health checks of the store's servers.
 
-        ``page(cursor)`` returns the operation that processes the batch at ``cursor``.
+        ``page(cursor)`` returns an operation for the batch at ``cursor``, and this method runs that operation.
 
         ``renew_claim`` is an optional heartbeat callback, and is called regularly. It tells other clients that this
         client is still copying data, so that they do not start the same work.

@@ -165,9 +165,9 @@ class DataMover:
         """Tell the store's servers the new version number (epoch) of the list of servers, so that they refuse clients
         that still use an older list.
         """
-        # A server that knows the new version of the list refuses clients with an older one. Once `needed` replicas of
-        # every key know it, those clients cannot reach a quorum any more. Keep trying until then, or raise
-        # `Unavailable` when time runs out.
+        # A server that knows the new version of the server list refuses clients with an older one. Once `needed`
+        # replicas of a key refuse them, the remaining replicas are too few for a quorum. Keep telling the servers until
+        # that holds for every key, or until time runs out.
         needed = map.replicas - min(map.write, map.read) + 1 if map.strict else 0
         sets = _old_sets(map)
         until = self._access.now() + self._patience_s
@@ -179,9 +179,9 @@ class DataMover:
             if self._access.now() > until:
                 silent = sorted({name for names in short for name in names if name not in informed})
                 raise Unavailable(
-                    f"cannot continue changing the store's nodes, because {', '.join(silent)} did not answer; "
-                    f"more nodes must receive the new node list (epoch {map.epoch}), so bring them back and "
-                    "try again"
+                    f"cannot continue changing the store's nodes, because {', '.join(silent)} did not answer, "
+                    f"and so too few nodes have received the new node list (version {map.epoch}); bring the "
+                    "missing nodes back and try again"
                 )
             await self._access.sleep(PAUSE_S)
 
@@ -284,11 +284,14 @@ class DataMover:
 def to_move(
     map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker], random: Callable[[], float]
 ) -> CopyJob:
-    """Plan which servers to copy from and to, for each partition (group of keys) in ``pending``. Return
+    """Plan which servers to copy from and to, when a store's data moves to a new list of servers. Return
     the plan as one `CopyJob`.
 
-    ``map`` has the store's old and new lists of servers. ``markers`` shows which servers have answered and still have
-    their data. ``random`` is passed on to the job, as its source of random numbers.
+    ``pending`` lists the partitions (groups of keys) that have not moved yet. ``map`` is the store's configuration,
+    with both the old and the new servers.
+
+    ``markers`` has a status record for each server that answered. It shows whether the server still has its data.
+    ``random`` is the job's source of random numbers.
     """
     # A partition is skipped for now if too few of the servers that store it have responded.
     sources: dict[int, Sequence[str]] = {}
@@ -300,9 +303,9 @@ def to_move(
             continue
         joining = [name for name in new if name not in old]
         able = [name for name in new if counts(markers.get(name))]
-        # Normally only the servers that gain this partition (`joining`) need a copy. If one of them is unavailable, a
-        # write quorum of the new replicas must still get all the data. So copy to every new replica that is available
-        # (`able`), or skip the partition if they are too few.
+        # Normally only the servers that gain this partition (`joining`) need a copy. If one of them is unavailable,
+        # copy to all available servers of the new replica set (`able`) instead. The data must end up on a write quorum
+        # of that set, so skip the partition if they are too few.
         if not set(joining) <= set(able):
             if len(able) < (map.write if map.strict else 1):
                 continue

@@ -87,11 +87,11 @@ async def begin_again(access: StoreAccess, map: StoreMap, name: str, incarnation
 
 
 async def claim(access: StoreAccess, map: StoreMap, name: str, incarnation: str) -> bool:
-    """Record on the empty server ``name`` that this client is restoring its data, so that other clients do not start
-    the same work. Return whether this succeeded.
+    """Announce that this client is copying data to the empty server ``name``, so that other clients do not start the
+    same work. The announcement is stored on that server. Return whether the server accepted it.
 
-    ``incarnation`` is the ID that the caller last saw on the server. The call fails if the server has lost its data
-    again, because that changes the ID.
+    ``incarnation`` is the ID that the caller last saw on the server. If the server has lost its data again, its ID has
+    changed, and the result is False.
 
     ``access`` is the store client that sends the request, and ``map`` is its list of servers.
     """
@@ -104,17 +104,19 @@ async def _change(access: StoreAccess, name: str, change: ChangeState) -> bool:
 
 async def accept_loss(access: StoreAccess, began_as: str = RETURNED) -> list[str]:
     """Put the store's empty servers back into service as they are, without restoring their data. Return their names.
+
     Writes that these servers had acknowledged may be lost for good.
 
-    ``access`` is the store client that sends the requests. ``began_as`` records how the servers start out: `RETURNED`
-    for former members that lost data, or `NEW` for new servers.
+    ``access`` is the store client that sends the requests. ``began_as`` is saved on each server, to tell other clients
+    why it was empty. `RETURNED` means that it lost its data, and `NEW` that it never had any.
     """
-    # Pass `began_as=NEW` only for servers that have never been in the store. If a server that other clients already
-    # know shows up as new, they assume that it was wiped. They would then take it out of service again.
+    # Pass `began_as=NEW` only for servers that have never been in the store. Other clients remember the existing
+    # servers. If one of those is labelled as new, they suspect an unnoticed data loss, and undo this function's
+    # work by marking it as empty.
     map = access.map
     for name, reply in (await access.execute(probe(map))).items():
-        # A server with no `marker` is not a member of the store yet, and would refuse the state change below. So add it
-        # now. Background maintenance might not do that while any other server is down.
+        # A server without a status record (`marker`) has not joined the store, so its state cannot be changed yet. Make
+        # it join now. Background maintenance would do that too, but it may wait until all servers are up.
         if reply.marker is None:
             await join(access, map, name, began_as)
     diagnosis = diagnose(map, await access.execute(probe(map)))

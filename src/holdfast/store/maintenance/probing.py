@@ -45,7 +45,7 @@ def barred(diagnosis: Diagnosis) -> dict[str, Exception]:
     an exception that says why.
     """
     found: dict[str, Exception] = {
-        name: Misuse(f"the store cannot use one of its nodes: node {name} {why}")
+        name: Misuse(f"the store cannot use node {name}, because that node {why}")
         for name, why in diagnosis.unusable.items()
     }
     for need in diagnosis.needs:
@@ -70,8 +70,8 @@ class ProbeMemory:
 
     def __init__(self, health: NodeHealth) -> None:
         self._health = health
-        # Maps each node to its ID and the time, from the last probe that found the node with its data intact. A node
-        # gets a new ID whenever it loses its data.
+        # For each node: which ID it had when it was last seen with its data intact, and when that was. A node gets a
+        # new ID whenever it loses its data.
         self._served: dict[str, tuple[str, float]] = {}
         self._policies: dict[str, str] = {}
         self._settings_at = -math.inf
@@ -103,12 +103,12 @@ class ProbeMemory:
     def history(self, map: StoreMap, now: float) -> NodeHistory:
         """Return a `NodeHistory` that sums up what this client has seen of the store's servers, as of the time ``now``.
 
-        It says which servers recently had their data intact, and how long ago each one last missed a write. ``map`` is
-        the store's list of servers.
+        It says which servers passed a recent health check with no sign of data loss. It also says how long ago each
+        server last missed a write. ``map`` is the store's list of servers.
         """
         lately = {name for name, (_, at) in self._served.items() if now - at < LATELY_S}
-        # Decide when a node counts as having missed a write. In a store with overlapping quorums (`strict`), it must
-        # have refused one. Any other store is a cache that reads from a single node, so it must be more careful. There,
-        # an unconfirmed write is enough.
+        # With overlapping quorums (`strict`), only a write that the node refused counts as missed. A cache
+        # reads from a single node, so it must be more careful. There, a write also counts as missed if the node
+        # merely failed to confirm it.
         missed_s = self._health.refused_s if map.strict else self._health.missed_s
         return NodeHistory(self.incarnations, lately, {name: missed_s(name) * 1000 for name in map.servers})

@@ -6,9 +6,9 @@ then sent only to those that lack it. So each record is sent once, however many 
 A copy must not look like a new write, so it keeps its version. Servers may also have a minimum version for writes to a
 key, called its *fence*. The copy carries the highest fence found on any replica.
 
-Sometimes copying is not enough. Suppose that only a few servers have the newest value, and its version is below a
-fence. That write may never have been confirmed. The function `settle` then writes the key again to a quorum, with a new
-version. After that, all reads agree.
+Sometimes copying is not enough. Suppose that the newest value is on too few servers for a quorum, and its version is
+below a fence. Servers with that fence refuse the value, so its write may never have succeeded. The function `settle`
+then writes the key again to a quorum, with a new version. After that, all reads agree.
 """
 
 from __future__ import annotations
@@ -179,8 +179,8 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
         for copies, record in zip(batch, records, strict=True):
             fence = max(copies.fence, record.fence)
             if record.stamp != copies.stamp and record.stamp < fence:
-                # A client has written this key since the repair decided what to copy. That decision is now outdated, so
-                # leave the key for the caller to resolve.
+                # A client has written this key since its replicas were compared, so the planned copy is outdated.
+                # Return the key to the caller, which makes the replicas agree by writing it again.
                 refused.append(copies.key)
                 continue
             for name in copies.targets:
@@ -223,12 +223,13 @@ def _read_values(missing: Sequence[_MissingCopies]) -> Operation[list[Record]]:
 
 
 def settle(map: StoreMap, key: RecordKey, targets: Sequence[str], random: Callable[[], float]) -> Operation[None]:
-    """Make the replicas of ``key`` agree, by writing its newest value again under a new version.
+    """Make the replicas of ``key`` agree, by writing its newest value again with a higher version number.
 
     First the replicas promise to refuse writes below the new version, as in Paxos. Then the value is written. A quorum
     and all servers in ``targets`` must accept both steps.
 
-    ``map`` says which servers store the key. ``random`` supplies random numbers for the new version.
+    ``map`` says which servers store the key. ``random`` generates the last part of the version number, which breaks
+    ties between concurrent writers.
     """
     # Raises `Unavailable` if too few nodes answer, or if other clients keep writing the key so that the
     # repair cannot get through.
@@ -273,7 +274,8 @@ def _enough(map: StoreMap, sets: Sets, targets: Iterable[str], states: Mapping[s
     Every server in ``targets`` must have accepted it, and so must a write quorum of the key's replicas. ``sets`` holds
     those replicas: one group, or two while the key is being moved. ``map`` gives the quorum size.
 
-    ``states`` has an entry for each server that accepted. The entry shows whether that server has lost its data.
+    ``states`` maps each server that accepted to its state. A server that has lost its data does not count towards the
+    quorum, because it may have forgotten earlier writes.
     """
     # Nodes that have lost their data do not count towards a quorum.
     voted = {name for name, state in states.items() if _has_vote(state)}

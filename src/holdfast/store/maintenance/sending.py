@@ -12,7 +12,7 @@ from typing import Any
 from ...errors import HoldfastError, Misuse, Unavailable
 from ..data.marker import belongs_elsewhere
 from ..data.requests import (
-    LATER,
+    CLIENT_OUTDATED,
     UNKNOWN_NODE,
     Answers,
     NodeRefusal,
@@ -69,15 +69,12 @@ def checked(name: str, answer: Any) -> Sequence[Any]:
     for reply in answer:
         if not isinstance(reply, NodeRefusal):
             continue
-        if reply.why == LATER:
+        if reply.why == CLIENT_OUTDATED:
             raise MapOutdated(
-                f"this client's list of the store's nodes is out of date: node {name} has the later epoch "
-                f"{reply.said} (a newer version of that list)"
+                f"this client's list of the store's nodes is out of date, and has to be reloaded: node {name} "
+                f"already has version {reply.said} of the list"
             )
         if reply.why == UNKNOWN_NODE:
             raise Unavailable(f"node {name} lost its data")
-        raise Misuse(
-            f"the store cannot use one of its nodes: a request was refused because node {name} "
-            f"{belongs_elsewhere(reply.said)}"
-        )
+        raise Misuse(f"the store's request was refused, because node {name} {belongs_elsewhere(reply.said)}")
     return answer  # type: ignore[no-any-return]

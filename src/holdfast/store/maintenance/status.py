@@ -15,7 +15,9 @@ from .maintainer import StoreMaintainer
 from .map_cell import ChangeProgress
 
 UNMARKED = "lost its memory, or is new"
-"""The state that the status report shows for a server that answers, but has not joined the store since it started."""
+"""The text that the status report shows for a server that answers, but is not a member of the store yet. The server is
+either new, or has lost data and not rejoined.
+"""
 
 
 class NodeStatus(NamedTuple):
@@ -78,9 +80,9 @@ class StoreStatus(NamedTuple):
                 "some seconds."
             )
         promise = (
-            f"Each key is stored on {map.replicas} nodes. No acknowledged write is lost while fewer than "
-            f"{map.write} of them lose their data at a time. If more do, the store is unavailable until you "
-            "accept the loss with `holdfast store repair --accept-loss`."
+            f"Each key is stored on {map.replicas} nodes. An acknowledged write can be lost only if "
+            f"{map.write} or more of them lose their data at the same time. The store is then unavailable "
+            "until you accept the loss with `holdfast store repair --accept-loss`."
         )
         if map.is_static and not all(node.synced for node in self.nodes):
             promise += (
@@ -136,7 +138,7 @@ def unready_nodes(maintainer: StoreMaintainer, map: StoreMap) -> dict[str, str]:
             found[name] = "was restarted, and has not joined the store again yet"
         elif marker.state == EMPTY:
             fillable = to_fill(map, name, diagnosis.markers) is not None
-            found[name] = "is having its data restored from the other nodes" if fillable else _lost(map)
+            found[name] = "is getting its data back from the other nodes" if fillable else _lost(map)
         elif marker.state != SERVING or name in missed:
             found[name] = "gets the writes that it missed"
     return found

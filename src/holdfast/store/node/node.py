@@ -30,8 +30,8 @@ from ..data.record import (
     stored_key,
 )
 from ..data.requests import (
+    CLIENT_OUTDATED,
     FOREIGN,
-    LATER,
     MOST_HINTS,
     MOST_TURNS,
     UNKNOWN_NODE,
@@ -294,7 +294,7 @@ class StoreNode:
         if marker.run_id != self.run_id:
             return NodeRefusal(UNKNOWN_NODE)
         if marker.epoch > origin.epoch:
-            return NodeRefusal(LATER, str(marker.epoch))
+            return NodeRefusal(CLIENT_OUTDATED, str(marker.epoch))
         if marker.epoch < origin.epoch:
             marker = marker._replace(epoch=origin.epoch)
             self._write_marker(marker)

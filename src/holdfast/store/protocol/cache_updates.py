@@ -1,12 +1,12 @@
-"""Read-modify-write updates, such as incrementing a number, for a store that cannot order them by quorum. That is the
-case if the store is configured as a cache, or has only one replica. This module does no I/O.
+"""Read-modify-write updates, such as incrementing a number, for a store that is a cache or has only one
+replica. This module does no I/O.
 
-The replicas of each key have a fixed order. The first one acts as the key's primary, and decides which update wins.
+Other stores use a quorum to decide which of two concurrent updates wins. Here, one replica decides. The replicas of
+each key have a fixed order, and the first one acts as the key's primary.
 
-A client reads the key, and sends the new value to the primary with the next version number. The write also
-tells the primary to accept only later version numbers from then on. So if several clients have read the same
-value, only the first write succeeds. The other clients read again and retry. Each accepted write is then copied
-to the key's other replicas.
+A client reads the key at, say, version 7, and sends the new value to the primary as version 8. The primary then refuses
+any other write of version 8. So if several clients have read the same value, only the first write succeeds. The other
+clients read again and retry. Each accepted write is then copied to the key's other replicas.
 
 If the primary does not answer for a second, the next replica stands in until it is back. For a few seconds after a
 replica fails or returns, clients may disagree about which one is the primary. Two concurrent updates may then go to
@@ -35,8 +35,10 @@ updates to different replicas.
 """
 
 PATIENCE = 20
-"""The factor by which the usual timeout is multiplied for requests to a key's primary replica. A long timeout costs
-little, because a server that is down refuses the connection at once.
+"""The factor by which the usual timeout is multiplied for requests to a key's primary replica.
+
+An update needs the reply of that one server, so it is worth waiting longer. This costs little, because a server that is
+down refuses the connection at once.
 """
 
 QUICK_TRIES = 4
@@ -45,10 +47,11 @@ pauses before each attempt.
 """
 
 WRITER_SHIFT = 26
-"""How many bits to shift off the random tie-breaker (writer ID) in the version of a read-modify-write update.
+"""A right shift, in bits, that gives read-modify-write updates a small writer ID.
 
-A concurrent plain write may get the same version except for the tie-breaker, and the higher one wins. The shift makes
-the update lose, so it cannot overwrite a value that it never read. The update still wins against an imported value.
+The writer ID is a random number that breaks ties between concurrent writes: the higher ID wins. With a small ID, an
+update loses against a concurrent plain write. So it cannot overwrite a value that it never read. Imported values have
+even smaller IDs, so an update still wins against them.
 """
 
 
@@ -58,8 +61,8 @@ def update(
     """Read ``key``, compute a new value with the function ``change``, and write it. Retry if another client
     changes the key in between.
 
-    All clients send their updates of a key to the same replica, which accepts only one of any conflicting updates. So
-    this works without quorums, as a cache requires.
+    This variant is for stores without overlapping quorums, such as caches. All clients send their updates of a key to
+    the same replica. If two updates are based on the same old value, that replica accepts only the first.
 
     ``run`` sends the requests and keeps track of the deadline.
     """
@@ -135,10 +138,11 @@ def _write_to(run: OperationRun, name: str, key: RecordKey, record: Record) -> O
 
 
 class _CopiesPoll(ReadPoll):
-    """A read of one key from all servers that keep it."""
+    """A read of one key from all its replicas, as the first step of a read-modify-write update.
 
-    # The first server passed to the constructor is the one that orders updates of the key. So this read must get that
-    # server's reply, and waits only briefly for the others.
+    The first server in ``names`` is the key's primary, and will receive the update. Its reply is required. The other
+    replicas are asked in case they have a newer value, but the read waits only briefly for them.
+    """
 
     hedges = False
 
@@ -181,8 +185,9 @@ class _CopiesPoll(ReadPoll):
 class _NodeWrite(QuorumPoll):
     """A write of one value to one server."""
 
-    # `patience` multiplies the usual timeout. Waiting longer is better than sending the write again. If a repeated
-    # write is refused, the client cannot tell whether the original was stored.
+    # `patience` multiplies the usual timeout, because waiting is better than sending the write again. The server
+    # may refuse a repeat because another client has updated the key since. This client then cannot tell whether
+    # its first attempt was stored.
     patience = PATIENCE
 
     def __init__(self, name: str, key: RecordKey, record: Record) -> None:
@@ -232,8 +237,8 @@ class _CopyPoll(WritePoll):
     It counts the replicas' acknowledgements, including that first one.
     """
 
-    # An update is sent to one replica, `first`, before all others. That replica has stored `record` by now, which
-    # counts as one acknowledgement. If the store requires only one, the other replies are not awaited.
+    # The caller has already written `record` to the key's primary replica, `first`. That counts as one acknowledgement.
+    # If the store requires only one, the other replies are not awaited.
 
     def __init__(self, key: RecordKey, record: Record, first: str) -> None:
         super().__init__([(key, record)])

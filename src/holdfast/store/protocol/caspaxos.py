@@ -32,11 +32,13 @@ from .write_polls import VoteCount
 class ConditionalWrite:
     """A pending write to a key of the store that takes effect only if the key's current record meets a
     condition, as in a compare-and-swap.
-    """
 
-    # `expects(record)` is called with the key's newest record, and returns whether to write. If it returns False,
-    # nothing is written, and `conflict` is set. To base the write on that record, the callback may also set this
-    # object's `value` and `expires_ms`.
+    The condition is the callback ``expects``, which gets the key's newest record. If it returns False, nothing is
+    written, and the attribute ``conflict`` becomes True.
+
+    The callback can also compute the new value from that record. It then sets the attributes ``value`` and
+    ``expires_ms`` of the `ConditionalWrite`.
+    """
 
     def __init__(
         self,
@@ -95,8 +97,8 @@ def read(run: OperationRun, key: RecordKey, highest: WriteStamp, token: int | No
     ``token`` is the fencing token of the caller's lock, if any. Raise `StaleToken` if a later lock holder has
     already read or written the key.
     """
-    # A read with a fencing `token` must lock out earlier lock holders. So if the record has a different token, it is
-    # written back with this one. From then on, writes with a lower token are refused.
+    # A read with a fencing `token` must block writes from earlier lock holders. So if the record has an older token,
+    # the read stores the same value again with the caller's token. From then on, writes with a lower token are refused.
     context = run.context
     while True:
         fence = context.next_stamp(highest, token)

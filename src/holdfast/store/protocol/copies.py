@@ -1,4 +1,5 @@
-"""Imports values into a replicated store, for example from an export file, while clients keep using the store. No I/O.
+"""The logic for importing values into a replicated store, for example from an export file, while clients keep using the
+store. It only generates the requests, and the caller sends them.
 
 An imported value must not overwrite a client's write, even a concurrent one. Ties between concurrent writes are
 broken by a number in each write's version, the *writer ID*. The higher ID wins. Imports always use lower IDs than
@@ -6,9 +7,9 @@ clients, so the client wins.
 
 A low ID also shows that a value was imported. A later import may replace such a value.
 
-Each import picks its ID at random. With a fixed ID, two imports could give different values the same version. That
-could happen if the second import does not see what an interrupted one left behind. Reads and repairs compare only
-versions, so they would never notice the difference.
+Each import picks its ID at random, so that two imports do not give different values the same version. With a fixed ID,
+that could happen when an import overlooks what an interrupted import left behind. Reads and repairs compare only
+versions, so they would never notice that the values differ.
 """
 
 from __future__ import annotations
@@ -55,8 +56,8 @@ def copy_in(
 
     ``run`` is the operation in progress. It sends the requests and keeps track of the deadline.
     """
-    # This function imports `copies`, in which a value of None means "delete this key". That deletes only a value from
-    # an earlier import, never one that a client wrote.
+    # A value of None in `copies` asks to delete the key. The key is deleted only if its current value came from an
+    # earlier data import. A value that a client wrote is never deleted.
     found = yield from run.read([key for key, _, _ in copies])
     now_ms, writer = run.context.wall_ms(), copy_writer(run.context.random())
     outcomes: list[str] = []

@@ -27,10 +27,10 @@ MISSED: Final[Any] = object()
 """A sentinel meaning that reading a key from a single replica has failed. The caller must then do a regular read."""
 
 MOST_MARKERS = 64
-"""The size limit of the cache of server status records that have already been checked.
+"""How many already checked server status records to remember.
 
-Every read reply includes the server's status record, and the cache saves parsing it each time. A limit is needed
-because each server's record changes every few minutes.
+Every read reply includes the server's status record, and remembering it saves parsing it again. Each server's record
+changes every few minutes, so old ones would pile up without a limit.
 """
 
 
@@ -125,12 +125,12 @@ class FastReads:
         return {key: keys[key] for group, _ in groups.values() for key in group}
 
     def _valid(self, map: StoreMap, name: str, answer: Any) -> ValuesReply | None:
-        """Return the reply of the server ``name`` to a read, or None if it cannot be trusted
-        without asking another replica.
+        """Return the reply of the server ``name`` to a read, or None if another replica has to be asked.
 
-        ``answer`` is the raw result of the request: a list with that one reply, or an exception. The reply is
-        not trusted if the server may have missed writes. It is also not trusted if the server uses a
-        different server list than ``map``.
+        ``answer`` is what came back for a batch of one request: a list of one reply, or an exception.
+
+        Return None if the request failed, or if the server may have missed writes. Also return None if the server uses
+        a different server list than ``map``.
         """
         # The node was healthy when this read was sent, but check again. If it has refused a write since then, the value
         # that it returned may be stale.

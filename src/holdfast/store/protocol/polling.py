@@ -37,8 +37,8 @@ with the store's option ``fail_fast``.
 """
 
 PARTLY_S = 0.5
-"""The timeout in seconds for an operation when some of a key's servers are known to be down, but enough for a quorum
-remain. It applies only with the option ``fail_fast``.
+"""The shortened timeout, in seconds, for an operation on a key that has some servers down but can still reach a quorum.
+It applies only with the store's option ``fail_fast``.
 """
 
 
@@ -66,8 +66,10 @@ class PollingContext:
         They are tracked only if the store's option ``fail_fast`` is set.
         """
         self.passed_over: frozenset[str] = frozenset()
-        """The servers to skip when choosing a key's primary replica for a read-modify-write update. A server is added
-        when it fails to answer as the primary, and removed when it answers again.
+        """The servers to skip when choosing a key's primary replica for a read-modify-write update.
+
+        A server is added when it fails to answer as the primary. It is removed once it answers some other
+        request, such as a health check.
         """
         self._trials_fail = False
         self._trial_at = 0.0
@@ -84,11 +86,14 @@ class PollingContext:
             self.given_up = frozenset(name for name in self.map.servers if not self.health.is_well(name))
 
     def try_s(self, keys: Iterable[RecordKey], needed: int) -> float | None:
-        """Return a shorter timeout in seconds for an operation on ``keys``, if some of their servers are known to be
-        down. Otherwise return None.
+        """Return the timeout in seconds for an operation on ``keys``, or None to use the store's normal timeout.
 
-        ``needed`` is the quorum size. If a key has fewer working servers than that, the operation gets only a moment to
-        see whether they are back. The result may then be 0, which means "fail at once".
+        ``needed`` is the quorum size. The result depends on how many of the keys' servers are known to be down:
+
+        - If no server is down, return None.
+        - If some are down but every key can still reach a quorum, return a short timeout.
+        - If a key cannot reach a quorum, return just enough time to test whether its servers are back. After such a
+          test has failed, return 0 until the next test is due. The operation then fails at once.
         """
         # `given_up` holds the servers that count as down. Remove those that have recovered.
         self.given_up = frozenset(name for name in self.given_up if not self.health.is_well(name))
@@ -130,8 +135,8 @@ class PollingContext:
         """Return a copy of ``record`` that has the same value but the newer version ``stamp``, for writing that
         value to the servers again.
         """
-        # A record without a value is a tombstone, and its `expires_ms` holds the time of the deletion. Servers purge it
-        # a fixed period after that time. Set the time to now, so that they all purge it together.
+        # A record without a value is a tombstone. Servers purge it a fixed period after its `expires_ms`. Restart that
+        # period now, so that it ends at the same time on all servers, however long each has had the tombstone.
         expires_ms = self.wall_ms() if record.value is None else record.expires_ms
         return Record(stamp, record.value, expires_ms, stamp)
 
@@ -168,11 +173,11 @@ class OperationRun:
         return poll.found
 
     def write(self, records: Sequence[KeyedRecord]) -> Operation[list[VoteCount]]:
-        """Write ``records`` to their replicas. Return one vote count per record, which shows
-        whether a quorum accepted it.
+        """Write ``records`` to their replicas. For each record, return a `VoteCount`, which says whether a
+        quorum of servers accepted it.
 
-        Raise `OutcomeUnknown` if too few servers answer. If it is certain that nothing was written,
-        raise `Unavailable` instead.
+        If too few servers answer, raise one of two errors. `Unavailable` means that nothing was written.
+        `OutcomeUnknown` means that something may have been written.
         """
         self.check_reachable((key for key, _ in records), self.context.map.write)
         poll = WritePoll(records)

@@ -20,8 +20,8 @@ from ..data.map import StoreMap
 from ..data.marker import EMPTY, NEW, SERVING, NodeMarker
 from ..data.record import Record, RecordKey
 from ..data.requests import (
+    CLIENT_OUTDATED,
     FOREIGN,
-    LATER,
     Answers,
     FenceReply,
     NodeRefusal,
@@ -65,7 +65,9 @@ class QuorumPoll:
     """Whether to send backup requests to other replicas when a server is slow to reply."""
 
     patience = 1
-    """The factor by which the usual request timeout is multiplied."""
+    """How long this kind of read or write waits for replies in each attempt, as a multiple of the usual timeout.
+    Subclasses raise it if they must wait for a slow server.
+    """
 
     def __init__(self) -> None:
         self.later_epoch = 0
@@ -73,8 +75,10 @@ class QuorumPoll:
         number until the client has reloaded the list.
         """
         self.known_epoch = 0
-        """The newest version of the server list that this operation has already tried to load. A server's report of a
-        newer list interrupts the operation only if its version is higher than this.
+        """The highest version number of the server list that this operation has tried to load.
+
+        When a server reports a newer list, the operation normally pauses to load it. This number keeps the operation
+        from pausing twice for the same list.
         """
         self.troubles: dict[str, Exception] = {}
         """For each server whose last reply did not count towards the quorum, the error that explains why."""
@@ -85,7 +89,7 @@ class QuorumPoll:
         self._map = map
 
     def requests(self, health: NodeHealth) -> NodeRequests:
-        """Return the requests to send in the next attempt to reach a quorum. The result maps each
+        """Return the requests that this read or write should send next, as a dict that maps each
         server's name to its requests.
 
         ``health`` says which servers are slow or down.
@@ -140,7 +144,7 @@ class QuorumPoll:
         # `LaterEpoch` is raised instead.
         if type(reply) in _RESULTS:
             return reply
-        if isinstance(reply, NodeRefusal) and reply.why == LATER:
+        if isinstance(reply, NodeRefusal) and reply.why == CLIENT_OUTDATED:
             raise LaterEpoch(int(reply.said))
         self.troubles[name] = reply if isinstance(reply, Exception) else _refused(name, reply)
         return None
@@ -274,14 +278,14 @@ class ReadPoll(QuorumPoll):
         silent = self._sent.keys() - self._counted
         self._poor |= silent
         super().end()
-        # So far, the only replies may be from nodes that have missed writes. A cache (not `strict`) would then return a
-        # stale value. So a cache gives the nodes that have not replied one more attempt.
+        # The replies so far may all be stale. That is a risk if the store is a cache (`strict` is false), because a
+        # cache has no overlapping quorums. So a cache gives the silent nodes one more attempt to answer.
         waits = bool(silent) and not self._map.strict and not self._waited
         self._waited = self._waited or waits
         if self._pending and not waits:
-            # Too few up-to-date nodes have replied, so also count those that may have missed writes. That is safe if
-            # read and write quorums overlap: some node in any read quorum has the latest acknowledged write. A cache
-            # has no such overlap, and accepts the risk of a stale value.
+            # Too few up-to-date nodes have replied, so also count those that may have missed writes. With
+            # overlapping quorums, the read still finds the latest acknowledged write. Only a cache risks a stale
+            # value here, and it accepts that risk.
             for name, keys, records in self._fallback:
                 self._add(name, keys, records)
         self._fallback.clear()
@@ -303,5 +307,7 @@ class ReadPoll(QuorumPoll):
 
 def _refused(name: str, refusal: Any) -> Exception:
     if isinstance(refusal, NodeRefusal) and refusal.why == FOREIGN:
-        return Misuse(f"the store cannot use one of its nodes: node {name} {markers.belongs_elsewhere(refusal.said)}")
-    return ForgotData(f"node {name} has not joined the store yet (it is new, was restarted, or lost its data)")
+        return Misuse(f"the store's request was refused, because node {name} {markers.belongs_elsewhere(refusal.said)}")
+    return ForgotData(
+        f"node {name} cannot be used until it joins or rejoins the store (it is new, was restarted, or lost its data)"
+    )

@@ -288,9 +288,9 @@ class RegisterProtocol:
                     if votes.overtaken or votes.lost:
                         late[index] = votes.highest
                         if self.map.strict and not votes.nowhere:
-                            # The write failed, but some node may have stored it. Readers may already have seen this
-                            # value, and then a newer one. A plain retry would bring the old value back. So retry as a
-                            # conditional write, which first checks what became of this attempt.
+                            # The write of value A failed, but some node may have stored it. Readers may have seen A,
+                            # and then another client's newer value B. A plain retry would bring A back. So retry as a
+                            # conditional write, which first checks what became of the failed attempt.
                             change = caspaxos.ConditionalWrite(records[index].value, records[index].expires_ms)
                             change.refused(records[index].stamp, votes)
                             records[index] = yield from caspaxos.write(run, keys[index], change, late.pop(index))

@@ -49,7 +49,9 @@ class VoteCount:
 
     def __init__(self, sets: Sets, needed: int) -> None:
         self.highest: WriteStamp = NONE
-        """The highest version of the key reported by any server that did not store this write."""
+        """The highest version of the key that the servers have reported. A server reports a version only when it does
+        not store a write, to say which version a retry must exceed.
+        """
         self.overtaken = False
         """Whether some server already had a newer value for the key when this write arrived."""
         self._sent_once: set[str] = set()
@@ -92,7 +94,8 @@ class VoteCount:
         ``outcome`` says whether the server accepted or refused the write. ``highest`` is the newest version of the key
         that the server reported, if any.
 
-        Pass ``has_vote=False`` for a server that is new or has lost its data. Its acceptance is then not counted.
+        The keyword argument ``has_vote`` is False for a server that is new or has lost its data. An acceptance by
+        such a server is not counted.
         """
         if highest is not None:
             self.highest = max(self.highest, highest)
@@ -160,8 +163,8 @@ class WritePoll(QuorumPoll):
             self._send_if_needed(away)
         if self._first:
             # The servers in `health.refusing` have been refusing writes, for example because they are out of memory.
-            # Send them the request anyway, because a full server still accepts deletions. Also leave a copy of the
-            # write on another server, for later delivery (hinted handoff).
+            # They still get this write, since it may be a deletion, and a full server accepts those. In case they
+            # refuse it, also leave a copy on another server for later delivery (hinted handoff).
             for name in health.refusing.intersection(self._sent):
                 away.setdefault(name, []).extend(self._sent[name])
         requests: dict[str, list[NodeRequest]] = {}
@@ -175,10 +178,11 @@ class WritePoll(QuorumPoll):
         return requests
 
     def _send_if_needed(self, away: dict[str, list[int]]) -> None:
-        """Send a record even to servers that seem to be down, if it cannot reach a quorum without them.
+        """Find the records of this write that cannot reach a quorum on healthy servers alone. Schedule them to be sent
+        to the servers that seem down, too.
 
-        ``away`` maps each server that seems down to the indexes of the records that are being held back from it. The
-        indexes of records that must be sent are moved from ``away`` to ``self._sent``.
+        ``away`` maps each server that seems down to the records held back from it, as indexes into ``self.records``.
+        The scheduled indexes are moved from ``away`` to ``self._sent``.
         """
         for index in {index for indexes in away.values() for index in indexes}:
             votes = self.votes[index]
@@ -198,9 +202,9 @@ class WritePoll(QuorumPoll):
         for index in indexes:
             record = self.records[index]
             others = self._map.spares(record[0].partition)
-            # Pick a server to hold this write until the unavailable server is back. Normally only servers outside the
-            # key's replicas qualify. A cache (not `strict`) also allows the other replicas, because it must not be left
-            # without a candidate: held writes are how its clients learn that a server is stale.
+            # Pick a server to hold this write until the unavailable server is back. Normally the key's own replicas are
+            # not used for that. A cache (not `strict`) uses them as a last resort. Its clients rely on held writes to
+            # find out which servers are stale.
             if not self._map.strict:
                 others = (*others, *(other for other in self.votes[index].names if other != name))
             able = (other for other in others if other not in health.refusing and not health.is_away(other))
@@ -225,8 +229,8 @@ class WritePoll(QuorumPoll):
         for index, outcome, highest in zip(indexes, reply.outcomes, reply.highest, strict=True):
             votes = self.votes[index]
             if outcome == FENCED and not self._map.strict:
-                # The node refused the write as outdated. In a cache, that only means that the node already has newer
-                # data for the key. So count the write as stored and then overwritten.
+                # The node refused the write as outdated. In a cache, that is no failure: the node just has newer data
+                # for the key. The result is the same as if this write had succeeded and then been overwritten.
                 outcome = NEWER
             votes.count(name, outcome, highest, has_vote=has_vote)
             if votes.won or votes.lost:
@@ -251,8 +255,8 @@ class FencePoll(QuorumPoll):
     reject, from now on, any write with a version below ``fence``.
     """
 
-    # The request succeeds once a write quorum of the key's replicas has agreed to it. The attribute `promised` maps
-    # each replica that agreed to its current record of the key.
+    # This phase succeeds once a write quorum of the key's replicas has promised to reject writes below `fence`. The
+    # attribute `promised` maps each of those replicas to its current record of the key.
 
     def __init__(self, key: RecordKey, fence: WriteStamp) -> None:
         super().__init__()

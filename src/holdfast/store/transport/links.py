@@ -148,10 +148,9 @@ class StoreConnections:
     # The following methods are called by the connection pool.
 
     def is_fresh(self) -> bool:
-        """Return True: this set of connections is always fit for reuse.
+        """Tell whether a pool may reuse this object, which holds one thread's connections to a store's servers.
 
-        A connection pool calls this before it hands the set out again. Any broken connection in the set
-        is reopened automatically.
+        The answer is always True, because a broken connection is reopened automatically.
         """
         if self._redis is not None:
             # Read any replies that arrived after their operation had ended, because they show that a node is alive.

@@ -150,7 +150,8 @@ class NodeHealth:
         """The ID that each server had when it was last seen with its data intact. A server gets a new ID whenever it
         loses its data, so a different ID in a reply reveals a loss.
 
-        This is needed only if the store's list of servers is fixed in the program.
+        This is needed only if the store's list of servers is fixed in the program. In that setup, another client could
+        mistake wiped servers for new ones, and create an empty store on them.
         """
         self._saved_retries = MAX_RETRY_BUDGET
 

@@ -274,10 +274,8 @@ def _run_id_in(packed_marker: bytes) -> str:
 def node_error(name: str, error: HoldfastError, answers: Sequence[Any]) -> HoldfastError:
     """Return the exception for a batch of requests to the server ``name``, after one request has failed with ``error``.
 
-    ``answers`` has the outcome of each request. The exception is `Unavailable` if certainly none was executed, and
-    `OutcomeUnknown` otherwise.
+    ``answers`` has the outcome of each request. Return `OutcomeUnknown` if the server may have executed any of them.
+    Otherwise return `Unavailable`.
     """
-    # `answers` contains the outcome of each request. Return `Unavailable` if it is certain that none of them was
-    # executed, and `OutcomeUnknown` otherwise.
     nothing_done = all(isinstance(one, HoldfastError) and not isinstance(one, OutcomeUnknown) for one in answers)
     return Unavailable(f"node {name}: {error}") if nothing_done else OutcomeUnknown(f"node {name}: {error}")

@@ -40,7 +40,9 @@ CONNECT_S = 2.0
 """How long connecting to a node may take."""
 
 TRIAL_BYTES = 256 * 1024
-"""The free disk space in bytes that a SQLite node needs. With less, its health check reports that it refuses writes."""
+"""The free disk space, in bytes, that is needed when a store keeps a replica in a SQLite file. With less, the health
+check reports the disk as full.
+"""
 
 READS = (ReadRecords, ReadValues, ProbeNode, ScanRecords, SumRecords, ReadHints)
 """The requests that change nothing."""
@@ -93,8 +95,8 @@ class NodeServers(NodeGroup[str]):
         return (run_id_of(identity).encode(),)
 
     def must_run(self, request: Any) -> bool:
-        """Return whether ``request`` must be executed even if its caller has stopped waiting. In a
-        store, that is always the case.
+        """Tell whether ``request`` must be executed even if its caller has stopped waiting. The answer is True for
+        every request to a store's servers.
 
         This way a write reaches a slow server even after a quorum of other servers has confirmed it.
         """

@@ -184,11 +184,11 @@ class Seat:
         eventually(lambda: Signal(kind, key) in self.signals, what=f"no {kind} {key} among {self.signals}")
 
     def is_admitted_and_knows_that_it_is_wanted(self, turnstile: Turnstile, id: str) -> bool:
-        """Wait until the lock request ``id`` is granted. Return whether this client had been told by then that
-        others are waiting for the lock.
+        """Wait until the lock request ``id`` is granted. Return whether the notification "others are waiting for this
+        lock" arrived before the grant.
 
-        The backends in `LEARNS_LATE` may report waiters only later. For them, this method renews the lease and takes
-        the answer from the reply.
+        The backends in `LEARNS_LATE` may not report waiters until the first lease renewal. On those, renew the lease,
+        and return whether the server's reply mentions waiters.
         """
         self.hears(ADMITTED, id)
         if self.engine.capabilities.engine in LEARNS_LATE:

@@ -103,8 +103,8 @@ def test_who_takes_over_from_the_dead_while_others_wait_is_wanted_too(seats: Cal
         last.enter(place, "c")
         if last.admitted(place) == ["a"]:
             break
-        # The test needs both other clients to queue while the first one ("a") still holds the lock. On a busy machine,
-        # its 1 s lease can expire too early. Start again with a new lock.
+        # `successor` and `last` must both join the queue while "a" still holds the lock. The lease of "a" lasts only 1
+        # s, and a busy machine may be too slow for that. Start again with a new lock.
         number += 1
         place = Turnstile("lock", f"left {number}", 1)
     eventually(lambda: last.state(place, "c") is State.WAITING and last.admitted(place) == [f"b{number}"])

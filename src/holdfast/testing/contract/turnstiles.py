@@ -156,7 +156,8 @@ def test_waiting_claims_are_told_when_their_size_lets_them_in(seats: Callable[..
     holder.enter(TWO, "b")
     smaller.enter(TWO, "c")
     larger.enter(FOUR, "d")
-    # Renew the waiting request "d", as a real client does when it subscribes to notifications after joining the queue.
+    # A real client may subscribe to notifications only after it has joined the queue. It then renews its request, to
+    # learn of anything that it missed in between. Imitate that for the waiting request "d".
     larger.renew(FOUR, larger.claim("d"))
     (smaller if leaves == "c" else holder).leave(TWO, leaves)
     larger.hears(ADMITTED, "d")

@@ -72,9 +72,9 @@ class AwsClients:
     def call(self, method: str, timeout_s: float, **arguments: Any) -> Any:
         """Call ``method`` of the boto3 client, and return the reply.
 
-        Servers close idle connections, so the call is retried after a `ConnectionClosedError`. If a write's
-        retry fails too, for any reason, `ConnectionClosedError` is raised. That tells the caller that the first
-        attempt may have been executed.
+        Servers close idle connections, so the call is retried after a `ConnectionClosedError`. If the retry of a read
+        fails, the retry's own error is raised. If the retry of a write fails, `ConnectionClosedError` is raised
+        instead. That tells the caller that the first attempt may have been executed.
         """
         client = self.get(timeout_s)
         broken: Exception | None = None

@@ -149,8 +149,8 @@ class ConsulStore(DocumentStore):
 
     def _connect(self, pool: ConnectionPool[ApiConnection], timeout_s: float, waits: bool) -> ApiConnection:
         try:
-            # A request that `waits` for a key to change can take long. It must not hold up short requests, so it opens
-            # an extra connection if the pool has no free one.
+            # `waits` is true for a long-running request that waits for a key to change. Such a request must not hold up
+            # short ones. So it does not wait for a pooled connection to become free, but opens an extra one.
             connection = pool.take(timeout_s, waits=not waits)
         except OSError as error:
             if isinstance(error, HoldfastError):
@@ -164,7 +164,7 @@ class ConsulStore(DocumentStore):
         text = f"Consul at {self._where}: {data.decode(errors='replace').strip() or status}"
         if status == 403:
             return Misuse(
-                f"{text}; holdfast needs a token in the URL, and this Consul ACL token must have "
+                f"{text}; holdfast needs a token in the URL: use a Consul ACL token that has "
                 f"{RIGHTS.format(self._folder)}"
             )
         if status == 429:

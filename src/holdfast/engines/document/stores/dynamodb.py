@@ -111,8 +111,8 @@ class DynamoStore(DocumentStore):
     def list(self, prefix: str, after: str, timeout_s: float) -> Sequence[str]:
         found: list[str] = []
         complete = "~"
-        """The listing has no gaps up to this key. The initial "~" sorts after all keys, and is lowered whenever
-        DynamoDB cuts off a partition's results.
+        """`found` has every matching key up to this one. "~" sorts after all keys, so at first there is no limit. If
+        DynamoDB returns only the first page of a query, the limit drops to that page's last key.
         """
         for slot in range(SLOTS):
             values = {":s": {"N": str(slot)}, ":a": {"S": max(prefix, after)}, ":b": {"S": f"{prefix}~"}}

@@ -80,9 +80,10 @@ class NodeConnection(RedisConnection, Generic[K]):
         self._packer = RequestPacker(list(group.script_suffix(self.identity)))
 
     def send(self, requests: Sequence[Any], round: int) -> None:
-        """Send a batch of requests without waiting for the replies. Raises OSError if the connection is lost.
+        """Send a batch of requests without waiting for the replies. Call `receive` to collect them.
 
-        ``round`` is the caller's number for the batch. It is used later to match replies to their batch.
+        ``round`` is the caller's number for the batch, and tells its replies apart from those of earlier batches.
+        Raises OSError if the connection is lost.
         """
         now = monotonic()
         if not self.unanswered:
@@ -151,13 +152,14 @@ class NodeConnection(RedisConnection, Generic[K]):
     def _resend_if_script_unknown(
         self, request: Any, index: int, request_round: int, round: int, reply: ErrorReply
     ) -> bool:
-        """Handle an error ``reply`` to a Lua script call, and return whether the call was sent again.
+        """Resend the Lua script call ``request`` with its source code, if the error ``reply`` says that Redis does not
+        know the script (NOSCRIPT). Return whether it was resent.
 
-        If the Redis server did not have the script cached (NOSCRIPT), resend ``request`` with the script's source code.
+        Requests are sent in numbered batches. ``round`` is the number of the current batch. ``request`` was sent in
+        batch ``request_round``, at position ``index``.
 
-        Requests are sent in numbered batches, called rounds. ``request`` was item ``index`` of the batch
-        ``request_round``, and ``round`` is the current batch. Nobody waits for an earlier batch any more, so only its
-        essential requests are resent, such as the release of a lock.
+        Nobody waits for replies to earlier batches. Their requests are resent only if they must still take effect,
+        like the release of a lock.
         """
         if not is_unknown_script(reply):
             self._group.error_reply(self._node, self.generation, reply.text)
@@ -349,10 +351,9 @@ class NodeConnections(Generic[K]):
         return unknown
 
     def is_fresh(self) -> bool:
-        """Close any of this object's Redis connections that broke while they were idle, and return True.
+        """Tell the connection pool that this set of Redis connections can be reused.
 
-        Objects of this class are kept in a pool, which calls this method to ask whether one can be
-        reused. The answer is always yes.
+        The result is always True, because this method first closes any connections that broke while they were idle.
         """
         self.receive(0.0)
         return True

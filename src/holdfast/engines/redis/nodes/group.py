@@ -35,10 +35,10 @@ It means that the connection to the server broke. ``reply`` is then the exceptio
 """
 
 PROGRESS = -2
-"""A special value for ``index`` in the ``(server, index, reply)`` tuples that report replies from Redis servers.
+"""A marker that means "some bytes were transferred, but there is no reply to report yet".
 
-It means that some bytes were transferred, but there is no reply to report yet. ``reply`` then gives the direction: True
-if the client received bytes, and False if it sent some.
+Replies from Redis servers are reported as ``(server, request index, reply)``. ``(server, PROGRESS, True)`` means that
+the client received bytes. ``(server, PROGRESS, False)`` means that it sent some.
 """
 
 

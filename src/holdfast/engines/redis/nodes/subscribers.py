@@ -59,10 +59,11 @@ class NodeSubscription(Generic[K]):
         raise NotImplementedError
 
     def interrupted(self, node: K, error: Exception, attempts: int) -> None:
-        """Log that ``error`` broke the Pub/Sub connection to the server ``node``, and then call `stopped`.
+        """Log that ``error`` broke the Pub/Sub connection to the server ``node``. Then let the subclass handle the
+        loss in its method `stopped`.
 
-        ``attempts`` counts the reconnects tried so far. Only the first failure is logged at info level; the rest
-        are logged at debug level.
+        ``attempts`` counts the reconnects tried so far. The first failure is logged at info level, and
+        later ones at debug level.
         """
         level = logging.DEBUG if attempts else logging.INFO
         self.log.log(level, "receiving messages from node %s was interrupted: %s", node, error)

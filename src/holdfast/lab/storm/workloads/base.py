@@ -40,14 +40,13 @@ class Workload:
     cells: ClassVar[tuple[str, ...]] = ()
     """The names of the values that this workload stores on the server. They are deleted after the test."""
     fenced: ClassVar[str] = ""
-    """A key prefix in the test's history. It marks this workload's operations on values that are
-    protected by fencing tokens.
+    """The prefix for the names of this workload's values that are protected by fencing tokens. The test's history
+    records operations under those names.
     """
     bare: ClassVar[tuple[str, ...]] = ()
-    """The keys under which the test's history records operations on ordinary files.
+    """The names, in the test's history, of the data that this workload keeps in bare files, without fencing.
 
-    A file does not check fencing tokens. A process whose lease has expired can still overwrite
-    it, so updates may be lost.
+    A process whose lease has expired can still overwrite such a file, so updates may be lost.
     """
 
     def __init__(self, member: StormMember) -> None:
@@ -68,8 +67,8 @@ class Workload:
     @classmethod
     def owns(cls, key: str) -> bool:
         """Return whether the lock or stored value named ``key`` belongs to this test workload."""
-        # Data that a workload keeps in an ordinary file deliberately does not count here. A file has no fencing, so its
-        # lost updates are expected and are reported separately.
+        # Return False for data that the workload keeps in an ordinary file. A file has no fencing, so lost updates are
+        # expected there. The test report lists them apart from the workload's violations.
         return key in cls.turnstiles or bool(cls.fenced and key.startswith(cls.fenced))
 
     @classmethod

@@ -85,9 +85,10 @@ class CellWorkload(Workload):
             self._put(opened, done["id"])
 
     def _open_late(self, former: ClaimState) -> None:
-        """Act as a stale lock holder, and ask for write access to the value that the lock protects.
+        """Test that the server rejects a stale lock holder: try to become the writer of a lock-protected value, using
+        the lease ``former``, which has ended.
 
-        ``former`` is a lease that has already ended. The result is recorded in the test's history.
+        The result is recorded in the test's history.
         """
         # The aim is to test how the server treats a former lock holder. The public API would raise an error without
         # asking the server, so bypass it and send the request directly.
@@ -106,8 +107,8 @@ class CellWorkload(Workload):
     def _put(self, opened: OpenCell, call: str) -> None:
         """Write a new, unique string to a lock-protected value, and record the write in the test's history.
 
-        ``opened`` is the handle that this process got when it opened the value for writing. ``call`` is the id of that
-        earlier operation in the history.
+        A lock holder must open such a value before it can write. ``opened`` is the handle that the "open" operation
+        returned, and ``call`` is the id of that operation in the history.
         """
         value = f"{self.member.who}-{next(self._numbers)}"
         with self.recorder.call("put", KEY, under=call, value=value) as done:

@@ -34,8 +34,8 @@ class Shares(Workload):
         self.partitions = client.partitions(NAME, COUNT, ttl_s=self.member.ttl_s)
 
     def turn(self) -> None:
-        """Join the processes that share the test's partitions, and keep incrementing the counters of
-        those that this process owns.
+        """Join the processes that share the test's partitions. Then repeatedly pick a partition that this process owns,
+        and increment its counter.
 
         Other workloads do one iteration per call of `turn`. This one loops until the test ends.
         """

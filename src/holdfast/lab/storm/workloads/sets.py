@@ -25,8 +25,8 @@ class Sets(KeptTwice):
     acknowledged element may be lost.
     """
 
-    # This test fills two sets with the same elements, for comparison. The set on the server uses fencing tokens, so no
-    # successful addition may be lost. The set saved in a file has no fencing, and may lose some.
+    # This test adds every element to two sets, for comparison. One set is stored on the server and uses fencing tokens,
+    # so it must not lose any successful addition. The other is stored in a file without fencing, and may lose some.
 
     name = LOCK
     title = "elements are added to a set under a lock, and all acknowledged ones must be there"

@@ -38,9 +38,10 @@ class KeptTwice(Workload):
                 self.change(lease)
 
     def change(self, lease: Lease) -> None:
-        """Make one update, such as incrementing a counter, while the lock is held. ``lease`` is the lock's lease.
+        """Make one update, such as incrementing a counter, in both copies of the test's data. The caller holds the
+        lock, and passes its ``lease``.
 
-        Make the update in two places: on the server, which checks fencing tokens, and in an
-        ordinary file, which does not.
+        One copy is on the server, which checks fencing tokens. The other is in an ordinary file, and shows what
+        goes wrong without that check.
         """
         raise NotImplementedError

@@ -51,7 +51,7 @@ def _spec(text: str) -> dict[str, str]:
     """Build the ``spec`` field of a Kubernetes Lease object from ``text``, the JSON list of a
     lock's holders and waiters.
 
-    The result gives the first holder as ``holderIdentity``. It is empty if there is no holder.
+    Return ``{"holderIdentity": name}`` with the name of the first holder, or ``{}`` if there is no holder.
     """
     try:
         holders = [claim["owner"] for claim in json.loads(text).get("claims", ()) if claim.get("admitted")]
