@@ -18,7 +18,7 @@ from holdfast.engines.document.bells import signals_in
 from holdfast.engines.document.client import DocumentClient
 from holdfast.engines.document.documents import Environment
 from holdfast.engines.document.engine import DocumentEngine
-from holdfast.engines.document.names import bell_of
+from holdfast.engines.document.names import inbox_key
 from holdfast.engines.document.steps import Call, Pause, Steps, WriteTurn
 from holdfast.engines.document.store import Document
 from holdfast.engines.document.stores.memory import MemoryStore
@@ -254,7 +254,7 @@ class DocumentLink:
 
         A real client does this in a background thread.
         """
-        key = bell_of(self.inbox)
+        key = inbox_key(self.inbox)
         while True:
             found = await self._send(Call("wait", (key, None)), self.WAIT_S)
             if isinstance(found, Document):

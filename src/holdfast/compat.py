@@ -112,7 +112,8 @@ class _SharedClient(Client):
 
 
 _clients: weakref.WeakValueDictionary[str | int, _SharedClient] = weakref.WeakValueDictionary()
-# The latest client is kept alive, so that programs that make many lock objects keep one connection.
+# `_clients` has only weak references. This strong one keeps the most recently used client open, so that a program with
+# short-lived lock objects does not reconnect for each.
 _latest: _SharedClient | None = None
 _making = threading.RLock()
 

@@ -55,7 +55,9 @@ a delayed copy for this long.
 
 @dataclass(frozen=True, slots=True)
 class Capabilities:
-    """The features and limits of one engine. A lock that needs a missing feature raises `Unsupported`."""
+    """The features and limits of one backend, such as Redis or etcd. Using a feature that the backend
+    lacks raises `Unsupported`.
+    """
 
     engine: str
     scope: Scope
@@ -117,22 +119,21 @@ class BlockingLink(Protocol):
     Any thread may call any method, also after an interrupt such as Ctrl-C.
     """
 
-    # Notifications from the server are normally received by a background thread. An implementation may also let a
-    # thread that is waiting for a lock receive them itself. To do so, it provides an optional attribute ``reading``
-    # (see `runtimes.threads.SignalReading`).
+    # A background thread normally receives the server's notifications. A class that implements this protocol may let a
+    # thread that waits for a lock receive them directly instead. For that, add an attribute ``reading`` of the type
+    # `runtimes.threads.SignalReading`.
 
     @property
     def inbox(self) -> str:
-        """The address to which the engine sends notifications for this client."""
+        """The channel on which the server notifies this client, for example that it has been granted a lock."""
         ...
 
     @property
     def lifeline(self) -> int | None:
-        """A file descriptor by which the backend can tell that this client is still alive. Only SQLite has one; on
-        other backends this is None.
+        """A file descriptor that shows the SQLite backend that this client is alive. It is None on other backends.
 
-        The client counts as alive while any process has the descriptor open. A child process that inherits it thus
-        keeps the client's leases from being freed early if the client is killed.
+        SQLite frees a client's locks once no process has the descriptor open. Pass it to a child process to prevent
+        that while the child runs.
         """
         ...
 
@@ -145,14 +146,18 @@ class BlockingLink(Protocol):
         ...
 
     def call_many(self, requests: Sequence[Request[T]], timeout_s: float) -> list[T | Exception]:
-        """Send several requests at once if the engine can do that. Return a reply or an exception for each of them."""
+        """Send several requests to the server, and return a reply or an exception for each. They go out together if the
+        backend supports that, and otherwise one by one.
+        """
         ...
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float = LISTEN_S) -> bool:
-        """Start to call ``deliver`` for each notification that the engine sends to this client.
+        """Subscribe to the server's notifications, such as "you got the lock", and call ``deliver`` for each. Return
+        False if already subscribed.
 
-        Returns False if that was started before. ``resync`` is called whenever notifications may have been missed, for
-        example after a reconnect. Raises an error if the engine cannot be reached; the caller can then try again.
+        ``resync`` is called whenever notifications may have been missed, for example after a reconnect.
+
+        Raises an error if the server cannot be reached; the caller can then try again.
         """
         ...
 
@@ -212,13 +217,15 @@ class Engine(Protocol):
 
     @property
     def identity(self) -> str:
-        """A string that identifies where this engine keeps its data. Two engine objects that use the same
+        """A string that identifies the database in which this driver stores locks. Two drivers that use the same
         data have the same identity.
         """
         ...
 
     def blocking_link(self) -> BlockingLink:
-        """Create the object that manages a blocking client's connections to the engine. It connects on first use."""
+        """Create the object that manages a blocking client's connections to the lock
+        server. It connects on first use.
+        """
         # Do not import modules in this method, or on the first use of a connection. Both can run inside a signal
         # handler, and the signal may have interrupted an import of the same module.
         ...
@@ -234,21 +241,21 @@ class Engine(Protocol):
         ...
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
-        """Build a request to acquire a lock, or to join its queue. ``turnstile`` identifies the lock, and ``claim``
+        """Build a request to acquire the lock ``turnstile``, or to queue for it. ``claim``
         identifies the client's attempt.
 
-        The request has one of these results:
+        The result is one of these:
 
         - ADMITTED: the client now holds the lock.
         - WAITING: the client waits in the queue.
         - BUSY: the client would have to wait, but ``nowait`` is set. It has not joined the queue.
-        - TOMBSTONED: this request arrived late, after the client had cancelled the attempt with `leave`.
+        - TOMBSTONED: the request arrived after the client had cancelled the attempt.
 
-        If the attempt is already in the queue, the result is its current status. On WAITING and BUSY, the lock's
-        holders are told that another client wants the lock.
+        Repeating the request returns the attempt's current status. On WAITING and BUSY, the holders are told
+        that someone wants the lock.
 
-        Raises `Misuse` if clients disagree on the lock's capacity, meaning how many may hold it at once. Only for
-        semaphores may they disagree (see `core.turnstile`).
+        Raises `Misuse` if clients disagree on how many may hold the lock at once. Semaphores are exempt, so that they
+        can be resized while in use; see `core.turnstile`.
         """
         ...
 
@@ -265,17 +272,13 @@ class Engine(Protocol):
         ...
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Request[dict[str, ClaimStatus]]]:
-        """Build the requests that reset the TTL of entries in lock queues. Both holders and waiters have such
-        an entry, and must renew it.
+        """Build the requests that renew a client's leases, and its places in lock queues. Both
+        expire unless they are renewed.
 
-        ``items`` is a list of ``(queue, entry)`` pairs. It is split into batches of limited
-        size, with one request each.
+        ``items`` pairs each lock with the client's entry in its queue. A long list is split into several requests. Each
+        result maps an entry's id to ADMITTED (holds the lock), WAITING or GONE.
 
-        A request's result maps each entry's id to its status: ADMITTED (holds the lock), WAITING,
-        or GONE (no longer exists).
-
-        A renewal has one side effect: from then on, the server sends the entry's notifications to
-        the channel ``entry.inbox``.
+        The server also updates where it sends each entry's notifications, to ``entry.inbox``.
         """
         ...
 
@@ -284,17 +287,19 @@ class Engine(Protocol):
         ...
 
     def list(self, prefix: str) -> Request[Sequence[Turnstile]]:
-        """Build a request that lists all locks, groups and other queues whose address starts with ``prefix``.
+        """Build a request that lists locks, elections and similar objects by their full names, such as
+        ``lock:invoice``. Only names that start with ``prefix`` are included.
 
-        The list is sorted by address, and comes in a single reply. Use `page` if it may be long.
+        The list is sorted, and comes in a single reply. Use `page` if it may be long.
         """
         ...
 
     def page(self, prefix: str, start: str = "") -> Request[Page]:
-        """Build a request that lists the existing locks, elections, groups and similar objects, one page at a time.
+        """Build a request for one page of the list of objects on the server, such as locks and elections.
 
-        An object is listed only if ``prefix`` matches the start of its name or of its address (``kind:name``). For the
-        first page, leave ``start`` empty; after that, pass the previous page's ``next`` field. The list is not sorted,
+        ``prefix`` filters the list: both ``inv`` and ``lock:inv`` match the lock named "invoice".
+
+        Leave ``start`` empty for the first page, then pass the previous page's ``next`` field. The list is not sorted,
         and an object may appear on two pages.
         """
         ...
@@ -313,18 +318,17 @@ class Engine(Protocol):
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Request[CellReply]:
-        """Build a request that writes atomically to ``cell``, a lock-protected record with one main
-        value and a dict of entries.
+        """Build a request that atomically updates the record named ``cell``.
 
-        ``value`` replaces the main value, unless it is None. ``changes`` set or delete entries.
+        ``value`` replaces the record's main value, unless it is None. ``changes`` set or delete its key-value entries.
 
-        ``fence`` identifies the writer, and includes its fencing token. The write is refused unless the record was last
-        opened with this ``fence``; see `open`. It is also refused unless the record's current version is ``version``.
+        The write is conditional. ``version`` must be the record's current version. ``fence`` carries the writer's
+        fencing token, and must be the one that last got write access through `open`.
 
-        If the reply is lost, the request can be sent again with the same ``op_id``: the backend executes it only once.
+        ``op_id`` makes retries safe: the server executes requests with the same id only once.
         """
-        # In every engine, the cost of this request must depend only on the size of the data written, not on
-        # the total size of the cell.
+        # On every backend, the cost of this request must depend only on how much data it writes, not on how much
+        # the record already contains.
         ...
 
     def read(self, cell: str, keys: Sequence[str] | None, with_value: bool = True) -> Request[CellSnapshot]:

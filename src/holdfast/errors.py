@@ -34,7 +34,7 @@ class StaleToken(HoldfastError):
 
 
 class Unavailable(HoldfastError, ConnectionError):
-    """The engine could not be reached, or refused to serve. The request was not executed."""
+    """The server or database could not be reached, or refused to serve. The request was not executed."""
 
 
 class OutcomeUnknown(HoldfastError, ConnectionError):

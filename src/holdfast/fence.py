@@ -63,14 +63,13 @@ def token_of(token: int | HasToken) -> int:
 def sql(
     table: str, key: Mapping[str, Any], token: int | HasToken, *, column: str = "fence", mark: str = "%s"
 ) -> tuple[str, list[Any]]:
-    """Build an UPDATE statement that stores a fencing token in a table row, unless the row already has a higher token.
-    Return the statement and its parameters.
+    """Build an UPDATE statement that stores a fencing token in a table row. Return the statement and its parameters.
 
-    Use this with database drivers that the function `row` does not support. The statement changes no row if a newer
-    holder of the lock has written there.
+    The statement changes nothing if the row already has a higher token, from a newer holder of the lock. Execute it
+    yourself if `holdfast.fence.row` does not support your database driver.
 
-    ``key`` identifies the row, as in ``{"id": 42}``. The keyword argument ``column`` names the table's column for
-    tokens. The keyword argument ``mark`` is the driver's parameter placeholder, such as ``%s`` or ``?``.
+    ``key`` identifies the row, as in ``{"id": 42}``. Tokens go into the column "fence"; pass ``column=`` to choose
+    another. Pass ``mark="?"`` or similar if your driver's placeholder is not ``%s``.
     """
     for name in (table, column, *key):
         if not _NAME.fullmatch(name):
@@ -179,10 +178,10 @@ def _is_cross_slot(error: Exception) -> bool:
 
 @lru_cache(maxsize=1 << 10)
 def _fence_keys(key: str) -> tuple[str, str]:
-    """Return two names for the Redis key that stores the highest fencing token used with ``key``.
+    """Return the name of the Redis key that stores the highest fencing token for ``key``, and an
+    alternative name for Redis Cluster.
 
-    The first is the usual name. The second is for a Redis cluster, where the name must be in the same hash slot as
-    ``key``; it is empty if the first name already is.
+    A cluster needs both keys in one hash slot. The alternative is '' if the usual name meets that need.
     """
     # The fencing token for the key "stock" is stored under "{stock}:fence". The braces are a Redis Cluster hash tag,
     # and put both keys into the same hash slot. A key that already has a hash tag just gets the suffix. Do not change

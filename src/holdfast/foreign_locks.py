@@ -50,10 +50,10 @@ class PlainLock:
             self.release_lock()
 
     def release_lock(self) -> Any:
-        """Call ``release()`` on the wrapped third-party lock.
+        """Release another library's lock by calling its ``release()`` method.
 
-        After a success, the clean-up method `undo` will not release the lock a second time. Another
-        client may hold it by then.
+        On success, mark the lock as no longer held. Later clean-up must not release it again,
+        because it may have a new holder.
         """
         self.taken = False
         try:
@@ -63,7 +63,7 @@ class PlainLock:
             raise
 
     def raise_lost(self, cause: BaseException | None = None) -> NoReturn:
-        """Raise `LeaseLost` to report that the wrapped third-party lock was lost before it was released."""
+        """Raise `LeaseLost` to report that a lock from another library was lost before this process released it."""
         raise LeaseLost(
             f"the lock from {type(self.lock).__module__} was lost before its release; it is the old lock that "
             "holdfast's Both(old, new) holds together with a holdfast lock"
@@ -71,12 +71,10 @@ class PlainLock:
 
 
 class HoldfastLock(PlainLock):
-    """An adapter for a holdfast lock that is passed to the class `Both` as the ``old`` lock.
+    """An adapter that lets a holdfast lock be the ``old`` lock in ``Both(old, new)``.
 
-    `Both` holds an old and a new lock together while a program migrates from one to the other. The old lock can be a
-    holdfast lock too, for example when moving to another server.
-
-    A holdfast lock cleans up by itself after an interrupted ``acquire``, so this adapter need not do that.
+    ``Both(old, new)`` holds two locks at once during a migration. Usually ``old`` comes from another library, but it
+    can be a holdfast lock on a server that is being replaced.
     """
 
     marked = True
@@ -228,13 +226,16 @@ class KazooLock(PlainLock):
         return False
 
     async def renew(self) -> bool:
-        """Return whether the lock is still held. There is nothing to renew, because kazoo keeps
-        its ZooKeeper session alive.
+        """Check that this ZooKeeper lock is still held, and return the answer.
+
+        Other kinds of lock extend their lease here. This one need not, because the kazoo client keeps it alive.
         """
         return self.lock._find_node() is not None
 
     async def release(self) -> None:
-        held = await self.renew()  # kazoo's release() returns True even if the lock was lost
+        # Kazoo's release() does not report a lost lock. So first call renew(), which only checks
+        # that the lock is still held.
+        held = await self.renew()
         self.lock.release()
         if not held:
             self.raise_lost()

@@ -48,20 +48,15 @@ def check_name(name: object, what: str = "name") -> str:
 
 @dataclass(frozen=True, slots=True)
 class Turnstile:
-    """A named queue of clients, kept on a backend such as Redis. Every lock, semaphore, election and group is
-    implemented as such a queue.
+    """A named queue on the server, in which clients wait for permits in order of arrival.
 
-    Each client asks for a number of permits, called its weight. Clients are admitted in order of arrival, as long as
-    their weights add up to at most ``capacity``. For a lock, that is 1.
-
-    ``kind`` is "lock", "semaphore", "group" and so on. If ``announces`` is true, the backend can notify other clients
-    whenever a client joins or leaves the queue.
+    Locks, semaphores, elections and groups of processes are all implemented as such queues.
     """
 
-    kind: str
+    kind: str  # what the queue implements, such as "lock" or "semaphore"
     name: str
-    capacity: int
-    announces: bool = False
+    capacity: int  # how many permits clients may hold at once: 1 for a lock, more for a semaphore
+    announces: bool = False  # whether the server can notify other clients when one joins or leaves the queue
 
     address: str = field(init=False, repr=False, compare=False, default="")
     """The kind and the name, as in ``lock:invoice``. It is unique within a namespace."""
@@ -104,8 +99,8 @@ class State(enum.IntEnum):
     BUSY = 3
     # The server does not have this lock request: it has expired, was evicted, or never arrived.
     GONE = 4
-    # This lock request was already released, and the server remembers that so that a delayed
-    # message cannot recreate it.
+    # The client has already released this lock or withdrawn its request. The server keeps a tombstone, so that a
+    # delayed message cannot recreate the request.
     TOMBSTONED = 5
 
 
@@ -140,10 +135,11 @@ class ClaimView(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """The queue of a lock, semaphore, election or group at one moment.
+    """The holders and waiters of a lock or semaphore at one moment. Elections and groups of processes are
+    described in the same way.
 
-    ``capacity`` is the total number of permits, or 0 if the queue is empty. If the clients of a semaphore disagree
-    about the capacity, the client that joined the queue last decides.
+    ``capacity`` is the total number of permits, as specified by the client that joined the queue last. It is
+    0 if there are no clients.
     """
 
     kind: str
@@ -171,10 +167,10 @@ class Listed(NamedTuple):
 
 
 class Page(NamedTuple):
-    """One page of a listing of the locks, elections and groups on a backend. A page may be empty
+    """One page of a listing of what exists on a server, such as locks and elections. A page may be empty
     even though more pages follow.
 
-    To request the next page, pass ``next`` as the request's ``start``. On the last page, ``next`` is empty.
+    To get the next page, pass ``next`` as the request's ``start``. On the last page, ``next`` is empty.
     """
 
     found: tuple[Listed, ...]
@@ -187,21 +183,20 @@ def is_named(address: str, prefix: str) -> bool:
 
 
 class Fence(NamedTuple):
-    """A permission to write a cell (a stored value that only a lock's holder may write). A client gets a fence when it
-    opens the cell for writing.
+    """A lock holder's permission to write a stored value. The server accepts writes only with the newest permission.
 
-    The server accepts writes only with the newest fence. Fences are ordered by ``token``, the fencing token of the
-    holder's lease, and then by ``opening``, which counts how often the client has opened the cell with that lease.
+    Permissions are ordered by their fencing ``token``, and then by the counter ``opening``.
     """
 
     turnstile: str  # the lock that the client holds, such as "lock:invoice"
     token: int
     claim: str  # the id of the holder's entry in the lock's queue (`Claim.id`)
+    # How many times the lock holder has requested write access during this lease.
     opening: int
 
 
 class Change(NamedTuple):
-    """A request to set or delete one key in a `Cell`, which stores key-value entries on the server.
+    """A request to set or delete one key in a key-value record on the server.
 
     ``value=None`` deletes the key. ``create=True`` sets the key only if it does not exist yet.
     """
@@ -212,35 +207,29 @@ class Change(NamedTuple):
 
 
 class CellReply(NamedTuple):
-    """The server's reply to a request to open or write a cell.
+    """The server's reply when a client writes a lock-protected value, or requests write access to it."""
 
-    A cell is a stored value, with optional key-value entries, that only a lock's holder may write. The holder must open
-    the cell first, which shuts out earlier holders.
-
-    * ``accepted`` is False if another client has opened or written the cell in the meantime.
-    * ``applied`` says, for each requested `Change` to an entry, whether it was made.
-    * ``foreign`` is True if the client holds the wrong lock for this cell.
-    * ``turnstile`` then names the right lock, such as "lock:invoice".
-    * ``unsure`` is True if a refused write may still have reached some servers, so later reads may return it.
-    """
-
+    # False if the server refused, for example because a newer lock holder has taken over the stored value.
     accepted: bool
     version: int = 0
     token: int = 0
     value: bytes | None = None
+    # A write can set or delete several keys. This says for each key whether the server made the change.
     applied: tuple[bool, ...] = ()
+    # True if the stored value is protected by a different lock than the one that the client holds.
     foreign: bool = False
+    # If the client holds the wrong lock, this names the right one, such as "lock:invoice".
     turnstile: str = ""
+    # True if a refused write may still have reached some servers, so later reads may return it.
     unsure: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class CellSnapshot:
-    """The content of a cell at one moment, read without a lock. A cell is a stored value that only
-    a lock's holder may write.
+    """The content of a lock-protected value at one moment, read without taking the lock.
 
-    ``version`` rises with each write. A holder must open the cell before writing, and ``token`` is the fencing token of
-    the last holder that did so. Both are 0 if the cell has never been opened.
+    ``version`` rises with each write. ``token`` is the fencing token of the last lock holder that opened the value for
+    writing. Both are 0 if none ever has.
     """
 
     value: bytes | None = None
@@ -253,12 +242,11 @@ class CellSnapshot:
 class Signal(NamedTuple):
     """A notification from the lock server that something may have changed, for example that a lock was
     granted. It is not a POSIX signal.
-
-    If ``kind`` is CHANGED, ``key`` is the address of the lock, group or other queue that changed. Otherwise ``key`` is
-    the id of the client's queue entry that the notification is about.
     """
 
     kind: str
+    # The id of the lock request that this notification is about. If `kind` is CHANGED, it is instead the name of what
+    # changed, such as "lock:invoice".
     key: str = ""
 
 
@@ -267,5 +255,5 @@ WANTED = "wanted"  # other clients are waiting for a lock that this client holds
 CHANGED = "changed"  # a client joined or left the queue of a watched lock or group
 UNSURE = "unsure"  # the connection that keeps the client's leases alive broke, so they may be lost
 GONE = "gone"  # the server no longer has this client's entry in the lock's queue
-LOST = "lost"  # The lease was lost. This notification comes from the client's own renewal loop, not from the engine.
+LOST = "lost"  # the lease was lost; this is sent by the client's own renewal loop, not by the server
 NUDGE = "nudge"  # This only wakes a waiting thread or task. It is sent within this process, never by the server.

@@ -48,10 +48,10 @@ _restored: dict[bytes, Any] = {}
 
 
 def reduce(kind: str, make: Callable[[], Any], is_closed: bool) -> tuple[Callable[[bytes], Any], tuple[bytes]]:
-    """Return the result of ``__reduce__`` for an object that another process recreates by calling ``make()``.
+    """Implement ``__reduce__`` by pickling the factory ``make`` in place of the object. Unpickling calls
+    ``make()`` to build a new object.
 
-    ``make`` is typically a `functools.partial` that holds the object's constructor arguments. ``kind`` names the object
-    in error messages. Raises `Misuse` if the object is closed, or if ``make`` cannot be pickled.
+    Raises `Misuse` if the object is closed or ``make`` cannot be pickled. ``kind`` names the object in those errors.
     """
     if is_closed:
         raise Misuse(f"this {kind} was closed, and cannot be passed to another process")
@@ -67,9 +67,9 @@ def reduce(kind: str, make: Callable[[], Any], is_closed: bool) -> tuple[Callabl
 
 
 def restore(data: bytes) -> Any:
-    """Recreate a client or store from the pickled ``data`` that describes it.
+    """Recreate a client or store from its pickled ``data``.
 
-    The result is cached: until it is closed, the same ``data`` returns the same object.
+    Repeated calls with the same ``data`` return the same object, unless that object has been closed.
     """
     found = _restored.get(data)
     if found is None or found._closed:

@@ -38,7 +38,7 @@ class Runtime(Protocol):
 
     @property
     def inbox(self) -> str:
-        """The address to which the engine sends notifications for this client."""
+        """The address at which the lock server notifies this client, for example when a lock becomes available."""
         ...
 
     @property
@@ -61,10 +61,10 @@ class Runtime(Protocol):
         ...
 
     def mutex(self) -> AbstractContextManager[object]:
-        """Return a mutex for protecting data from other threads of this process. Do no I/O while you hold it.
+        """Return a mutex that protects data from other threads of this process. Do no I/O while you hold it.
 
-        In the thread-based implementation the mutex is reentrant, because a signal handler may need it
-        while its own thread holds it.
+        For synchronous clients the mutex is reentrant, because a signal handler may need it while the
+        interrupted thread holds it.
         """
         ...
 
@@ -105,7 +105,9 @@ class Runtime(Protocol):
         ...
 
     async def watch(self, turnstile: Turnstile, timeout_s: float) -> None:
-        """Ask the engine for a notification whenever a client joins or leaves the queue ``turnstile``."""
+        """Ask the lock server to notify this client whenever someone joins or leaves the queue
+        of the lock ``turnstile``.
+        """
 
     async def unwatch(self, turnstile: Turnstile) -> None:
         """Unsubscribe from the backend's notifications about the lock ``turnstile``."""

@@ -68,11 +68,11 @@ def input_blocks(stream: BufferedIOBase) -> Iterator[list[bytes]]:
 def checked_blocks(
     blocks: Iterable[list[bytes]], what: str, tell: Callable[[str], None], *, any_bytes: bool = False
 ) -> Iterator[list[bytes]]:
-    """Yield each block of input lines without its empty lines. Warn about suspicious lines, such as
-    one that ends with a space.
+    """Filter out empty lines from ``blocks``, which are batches of lines read from a user's input file. Warn about
+    suspicious lines, such as one that ends with a space.
 
-    ``tell`` is called with the warning, once for each kind of problem. ``what`` names the kind of input in the
-    warnings, such as "key". Pass ``any_bytes=True`` to accept lines that are not UTF-8 without a warning.
+    ``tell`` receives one warning for each kind of problem. ``what`` says what the lines contain, such as "key". Lines
+    that are not UTF-8 count as suspicious, unless ``any_bytes`` is set.
     """
     told: set[str] = set()
     for block in blocks:
@@ -159,14 +159,11 @@ def _utf8(stream: BufferedIOBase) -> Iterator[bytes]:
 
 
 def _has_appended_utf8(text: str, *, is_end: bool) -> bool:
-    """Return whether ``text`` seems to come from a UTF-16 file with UTF-8 lines appended. ``>>`` creates such
+    """Return whether ``text``, decoded as UTF-16, seems to have UTF-8 lines appended. ``>>`` creates such
     files in some Windows shells.
 
-    ``text`` was decoded as UTF-16, which garbles UTF-8 line endings. Look for two signs of that:
-
-    - The character U+0A0D anywhere. It is a garbled CRLF.
-    - A character from U+0A00 to U+0A7F at the very end of the file. It is a garbled final newline. The keyword argument
-      ``is_end`` says whether ``text`` reaches the end of the file.
+    The sign is a UTF-8 line ending misread as UTF-16. CRLF turns into U+0A0D. A plain newline turns into one of U+0A00
+    to U+0A7F, and is looked for only at the end of the file (``is_end``).
     """
     return "\u0a0d" in text or (is_end and "\u0a00" <= text[-1:] <= "\u0a7f")
 
@@ -177,7 +174,8 @@ def _undecided(head: bytes) -> bool:
     """
     if any(len(head) < len(mark) and mark.startswith(head) for mark, _ in _MARKS):
         return True
-    # If the text may be UTF-16, detection needs the first newline and the byte after it.
+    # UTF-16 is recognized by the NUL byte beside its first newline. So if the input may be UTF-16, read on until
+    # one byte past that newline.
     utf_16 = b"\0" in head or head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return utf_16 and b"\n" not in head[:-1] and len(head) < BLOCK_BYTES
 

@@ -40,7 +40,7 @@ class Both:
 
     @property
     def name(self) -> str:
-        """The name of the holdfast lock that this object acquires together with another library's lock."""
+        """The name of the holdfast lock, the new one of the two locks that a program holds during a migration."""
         return self._new.name
 
     async def acquire(self, timeout_s: float | None = None) -> Lease:
@@ -57,8 +57,8 @@ class Both:
         new = self._new
         session, spec = self._live()
         waits_s = spec.timeout_s if timeout_s is None else timeout_s
-        # Raise an error if the caller already holds the new lock and would wait for itself forever. Check this first,
-        # while nothing has been acquired yet.
+        # This call raises an error if the caller already holds the holdfast lock and would deadlock. It comes first,
+        # while there is nothing to undo.
         leases.strategy_for(session, spec, waits_s, in_block=block is not None)
         lease = await self._acquire_pair(new.acquire, waits_s, block)
         if lease is None:
@@ -78,13 +78,11 @@ class Both:
     async def _acquire_pair(
         self, new: Callable[[float | None], Awaitable[Lease | None]], timeout_s: float | None, block: Both | None = None
     ) -> Lease | None:
-        """Acquire another library's lock, and then a holdfast lock. Return the holdfast lease, or None if either
-        lock was not free in time.
+        """Acquire the old lock and then the new one, for a program that is migrating to holdfast's locks. Return the
+        new lock's lease, or None on a timeout.
 
-        ``new`` is a function that acquires the holdfast lock. It is called with the seconds that remain of the timeout.
-
-        ``block`` is the context manager that is being entered, or None for a direct call. It is saved with the lease,
-        so that its ``__aexit__`` can find the lease to release.
+        The function ``new`` acquires the new lock, given the seconds that remain. ``block`` is the object in the
+        caller's ``async with`` statement, if there is one.
         """
         session, spec = self._live()
         old = foreign_locks.adapter_for(self._old, on_tasks=True)
@@ -92,10 +90,10 @@ class Both:
         return lease
 
     async def release(self) -> None:
-        """Release the holdfast lock and the other library's lock, which the current task acquired together. If it
-        acquired the pair several times, undo only the latest acquisition.
+        """Release both locks that a program holds while it migrates to holdfast: its old lock, and the holdfast lock.
 
-        Raises `Misuse` if the task does not hold the locks, and `LeaseLost` if one of them was already lost.
+        If the current task acquired them several times, only the latest acquisition is undone. Raises `Misuse` if the
+        task does not hold them, and `LeaseLost` if one of them was already lost.
         """
         pair = both.pop(*self._live())
         await both.release(pair, pair.lease.release)
@@ -110,8 +108,8 @@ class Both:
             return lease
         except BaseException:
             if both.last(session, spec) is not before:
-                # Both locks were acquired, but an interrupt arrived before the ``with`` block began. Python will not
-                # call `__aexit__`, so call it here to release them.
+                # An exception such as KeyboardInterrupt arrived just after the acquisition succeeded. Python does not
+                # call `__aexit__` when `__aenter__` raises, so call it here to undo the acquisition.
                 await self.__aexit__(None, None, None)
             raise
 

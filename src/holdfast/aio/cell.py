@@ -28,12 +28,13 @@ class Cell:
         self._client, self._name = client, name
 
     async def open(self, lease: Lease) -> OpenCell:
-        """Get write access to this stored value (cell), and read it. ``lease`` must be the lease of an exclusive lock.
+        """Read this stored value, and get write access to it. Earlier holders of the lock that protects
+        it can then no longer write.
 
-        From now on, the cell refuses writes from all earlier holders of the lock.
+        ``lease`` is your lease on that lock, which must be exclusive.
 
-        Raises `StaleToken` if a later holder has already opened the cell, and `LeaseLost` if ``lease`` was lost. Raises
-        `Misuse` if the cell belongs to another lock.
+        Raises `StaleToken` if a later holder already has write access, and `LeaseLost` if ``lease`` was lost. Raises
+        `Misuse` if a different lock protects the value.
         """
         session = self._client.session
         return OpenCell(session, await cells.open_cell(session, self._name, leases.claim_state_of(session, lease)))
@@ -41,24 +42,23 @@ class Cell:
     async def read(
         self, keys: Sequence[str] | None = None, *, with_value: bool = True, timeout_s: float | None = None
     ) -> CellSnapshot:
-        """Read this stored value, its version, and the key-value entries that are stored beside it.
+        """Read this record from the server: its main value, its version and its key-value entries. Anyone may read at
+        any time, without disturbing writers.
 
-        Reading needs no lease, and does not disturb writers. ``keys`` selects the entries to read; the
-        default is all. ``with_value=False`` leaves out the value, which is much faster if the value is large
-        and you only need a few entries.
+        ``keys`` selects the entries to read; the default is all. Pass ``with_value=False`` to skip the main value,
+        which is much faster if that is large.
 
-        Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
+        Raises `Unavailable` if the server does not answer within ``timeout_s`` seconds. The default is the client's
         request timeout, ``patience_s``.
         """
         session = self._client.session
         return await cells.read(session, self._name, keys, with_value, deadline(session.runtime, timeout_s))
 
     async def drop(self) -> bool:
-        """Delete this lock-protected value (cell) from the server, with all its key-value entries.
-        Return whether it existed.
+        """Delete this record and all its data from the server. Return whether it existed.
 
-        This needs no lease, so use it only when nobody writes to the cell any more. The server also forgets the cell's
-        fencing token. If the cell is created again, a former holder of the lock could write to it.
+        Call this only when nobody writes to the record any more. Unlike a write, it does not check that you hold the
+        record's lock. It also erases the stored fencing token, so a former lock holder could write to the record again.
         """
         session = self._client.session
         return await session.call(session.engine.drop(self._name))
@@ -77,41 +77,37 @@ class OpenCell(StaysInProcess):
 
     @property
     def value(self) -> bytes | None:
-        """The value stored in this cell, as of this object's last read or write. It is None if no value has
-        been written to the cell yet.
-        """
+        """The stored value as this client last read or wrote it, or None if no value has ever been written."""
         return self._opening.value
 
     @property
     def version(self) -> int:
-        """The version number of this lock-protected value.
-
-        Every write increases it. So does every call of `Cell.open` that gives a lock holder write access.
+        """The version number of this stored value. It increases with every write, and also whenever a
+        lock holder gets write access.
         """
         return self._opening.version
 
     @property
     def token(self) -> int:
-        """The fencing token that is sent with every write through this object. It comes from the lease that
-        was passed to `Cell.open`.
+        """The writer's fencing token, taken from its lease on the lock. It is sent with every write, so that the server
+        can refuse former holders.
         """
         return self._opening.fence.token
 
     async def put(self, value: bytes | None = None, changes: Sequence[Change] = ()) -> tuple[bool, ...]:
-        """Write to this cell in one atomic step. A cell is a lock-protected record with one main
-        value and a dict of entries.
+        """Atomically update this record on the server. The record has one main value and a dict of entries.
 
-        ``value``, if given, replaces the main value. Each `Change` in ``changes`` names one
-        entry, and sets or deletes it.
+        ``value``, if given, replaces the main value. Each item of ``changes`` sets or deletes one entry.
 
-        Returns one bool per change, which says whether the change was made. Deleting a missing entry gives False. A
-        `Change` with ``create=True`` means "set only if absent", and gives False if the entry exists.
+        Return one bool per change: True if it was made. Deleting a missing entry gives False. So does a `Change` with
+        ``create=True`` if its entry already exists.
 
-        Raises `StaleToken` if a later holder of the lock has taken over write access with `Cell.open`. Raises
-        `Unavailable` if nothing was written.
+        Raises `StaleToken` if a later holder of the record's lock has taken over write access.
 
-        Raises `OutcomeUnknown` if no reply came within the client's request timeout, ``patience_s``. The write may then
-        have been made, or may still be made. But it never takes effect after a later `put` on this object.
+        Raises `Unavailable` if the server could not be reached, and the write certainly did not happen.
+
+        Raises `OutcomeUnknown` if no reply came within the client's request timeout, ``patience_s``. The write may have
+        happened, or may still happen, but never after your next `put`.
         """
         self._session.refuse_fork()
         async with self._lock:
@@ -139,7 +135,7 @@ class OpenCell(StaysInProcess):
         return (await self.entries([key]))[key]
 
     async def entries(self, keys: Sequence[str] | None = None) -> Mapping[str, bytes]:
-        """Fetch the key-value entries of this lock-protected record from the server.
+        """Fetch this record's key-value entries from the server.
 
         ``keys`` selects the entries to read; the default is all. Keys that do not exist are left out.
         """

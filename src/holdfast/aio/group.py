@@ -60,23 +60,20 @@ class Group:
         return follow(session, groups.watch(session, self._turnstile), timeout_s)
 
     def events(self, timeout_s: float | None = None, *, threshold: float = THRESHOLD) -> AsyncIterator[MemberEvent]:
-        """Yield a `MemberEvent` whenever a process joins this group, leaves it, or seems to have failed. The iterator
-        starts with a JOINED event for each current member.
+        """Yield a `MemberEvent` whenever a process joins this group, leaves it, or seems to have failed.
 
-        The other kinds of event are:
-
-        - SUSPECT: the member has sent no heartbeat for unusually long. It may still be alive, so use this only as a
+        - JOINED: the process has joined. At the start, you get this event for each current member.
+        - SUSPECT: it has sent no heartbeat for unusually long. It may still be alive, so use this only as a
           hint for routing requests.
-        - ALIVE: a suspected member has sent a heartbeat again.
-        - LEFT: the member has released its lease.
-        - GONE: the member's lease has expired.
+        - ALIVE: a suspected process has sent a heartbeat again.
+        - LEFT: it has left on purpose.
+        - GONE: its membership has expired.
 
-        A higher ``threshold`` tolerates a longer silence before SUSPECT. At the default of 8, the chance that a healthy
-        member is silent for that long is 1 in ``10 ** 8``.
+        Raise ``threshold`` to get fewer false SUSPECT events. Their probability is
+        ``10 ** -threshold``, and the default is 8.
 
-        The iterator ends when there was no event for ``timeout_s`` seconds; by default it never ends. It keeps
-        waiting during an outage of the backend. If the timeout expires during an outage, it raises `Unavailable`
-        instead of ending normally.
+        The iterator ends after ``timeout_s`` seconds without an event; by default it never ends. It waits through
+        outages of the backend, but raises `Unavailable` if it times out during one.
         """
         session = self._client.session
         return follow(session, groups.MemberEvents(session, self._turnstile, threshold), timeout_s)
@@ -97,9 +94,11 @@ class Group:
 
 
 class Health(HealthBase):
-    """The health of a group's members, for programs that send requests to them. Returned by `Group.health`.
+    """A live view of which processes in a group still send heartbeats. Use it to avoid sending
+    requests to failed processes.
 
-    It is updated in the background until it is closed or garbage-collected, or until its ``async with`` block ends.
+    `Group.health` returns one. It is updated in the background until it is closed or garbage-collected, or until its
+    ``async with`` block ends.
     """
 
     async def __aenter__(self) -> Self:

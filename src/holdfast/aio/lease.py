@@ -63,9 +63,10 @@ class Lease(AsyncLeaseBase):
             error.add_note(str(lost))
 
     async def _raise_loss(self, error: BaseException | None) -> NoReturn:  # asyncio only
-        """Release this lease after it was lost, and raise `LeaseLost`.
+        """Clean up after this lease was lost, and raise `LeaseLost`.
 
-        ``error`` is the exception that cancelled the task holding the lease. It becomes the cause of the `LeaseLost`.
+        The loss has cancelled the ``async with`` block that relied on the lease. ``error`` is that cancellation, and
+        becomes the cause of the `LeaseLost`.
         """
         try:
             await self.release()

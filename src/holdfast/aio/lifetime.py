@@ -29,8 +29,8 @@ from .tasks import runtime_of
 
 
 class AsyncClientBase(OneInProcess):
-    """The base class of the asyncio client, which opens and closes its connections. It keeps separate connections for
-    each asyncio or Trio event loop.
+    """A base class that opens and closes the connections of an asyncio client. Each asyncio or Trio event loop
+    gets separate connections.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class AsyncClientBase(OneInProcess):
 
     @property
     def capabilities(self) -> Capabilities:
-        """What this client's engine supports and guarantees."""
+        """The features and guarantees of the backend that this client uses, such as Redis or etcd."""
         return self._engine.capabilities
 
     @property

@@ -61,8 +61,8 @@ class Lock:
     async def _acquire(self, session: Session, timeout_s: float | None, block: Lock | None = None) -> Lease:
         """Wait for the lock, and return its lease.
 
-        ``block`` is the context manager that is being entered, or None for a direct call. It is saved with the lease,
-        so that its ``__aexit__`` can find the lease to release.
+        An ``async with`` statement passes its lock object as ``block``. That lets the statement find the right
+        lease to release when it ends.
         """
         spec = self._spec
         lease: Lease | None = session.held_leases.top(spec.key) if spec.reentrant else None
@@ -70,8 +70,8 @@ class Lock:
             waits_s = spec.timeout_s if timeout_s is None else timeout_s
             strategy = spec.strategy
             if session.held_leases.any_held():
-                # The caller may already hold this very lock, so check that waiting for it cannot deadlock. For example,
-                # a reader that acquires the lock again must not queue behind a waiting writer.
+                # The caller may already hold this very lock. If so, this call raises an error where waiting would
+                # deadlock. Otherwise it returns a safe way to wait.
                 strategy = leases.strategy_for(session, spec, waits_s, in_block=block is not None)
             if spec.sticky:
                 use = StickyUse()
@@ -132,7 +132,8 @@ class Lock:
             return lease
         except BaseException:
             if held.depth(key) > depth:
-                # An interrupt came after the lock was acquired, but before the block began.
+                # An exception such as KeyboardInterrupt arrived just after the lock was acquired. Python does not call
+                # `__aexit__` when `__aenter__` raises, so call it here to release the lock.
                 await self.__aexit__(None, None, None)
             raise
 

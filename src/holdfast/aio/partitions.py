@@ -46,28 +46,30 @@ class Partitions:
         grace_s: float = 0.0,
         revoke_timeout_s: float = REVOKE_TIMEOUT_S,
     ) -> Share:
-        """Become a member of the group of processes that divide these partitions of work among themselves. Return a
-        `Share`, which shows the partitions that this member owns.
+        """Join the processes that share a task, such as reading a queue with many shards. The task is split into
+        numbered partitions, each owned by one process.
 
-        The share changes in the background as members join and leave, until you call `Share.leave`. ``payload`` is
-        visible to anyone who lists the members.
+        Return a `Share`, which shows the partitions that this process owns. It changes in the background as processes
+        come and go, until you call `Share.leave`.
 
-        ``on_assigned(partition, lease)`` is called after this member has become the owner of a partition.
-        ``on_revoked(partition)`` is called before a partition goes to another member, or after its lease was lost.
-        Callbacks run in parallel, each in a task of its own, but never two at a time for the same partition. They
-        may be coroutine functions.
+        ``payload`` is your own data, visible to anyone who lists the processes.
 
-        The next owner gets a partition when ``on_revoked`` returns, or at the latest after ``revoke_timeout_s`` seconds
-        (30 by default). From then on, this member's calls of `PartitionLease.save` for that partition are refused.
+        ``on_assigned(partition, lease)`` is called after this process gains a partition. ``on_revoked(partition)`` is
+        called before it gives one up, or after it has lost the lease on one. Callbacks may be coroutine functions. Each
+        runs in its own task, but never two at once for the same partition.
 
-        A member with ``weight=2`` gets twice as many partitions as one with ``weight=1``. ``zone`` is a
-        label for where the member runs, such as a rack or a region. Partitions that a member gives up go to
-        members in the same zone first.
+        ``revoke_timeout_s`` limits how long the next owner waits for ``on_revoked`` to return; the default is 30
+        seconds. Once the partition has moved, this process's `PartitionLease.save` calls for it are refused.
 
-        A ``name`` lets a member keep its partitions across a restart. If it leaves or dies, they stay without an owner
-        for ``grace_s`` seconds. It gets them back if it rejoins under the same name within that time.
+        ``weight`` is this process's relative capacity: weight 2 gets twice as many partitions as weight 1.
 
-        Raises `Misuse` if the other members divide the work into a different number of partitions, or if a live member
+        ``zone`` says where this process runs, such as a rack or a region. Partitions that it gives up go to
+        processes in the same zone first.
+
+        ``name`` and ``grace_s`` let a process keep its partitions across a restart. After it leaves or dies, they stay
+        without an owner for ``grace_s`` seconds. It gets them back if it rejoins under the same ``name`` in that time.
+
+        Raises `Misuse` if the other processes use a different number of partitions, or if a live process
         already has this ``name``.
         """
         session = self._client.session
@@ -97,8 +99,8 @@ class Partitions:
         return await assigner.members(self._client.session, self._turnstile, timeout_s)
 
     async def owners(self, timeout_s: float | None = None) -> dict[int, str]:
-        """Return which process owns each partition now. Partitions that are moving from one
-        process to another are left out.
+        """Return which worker process owns each numbered part (partition) of the work. Parts that are moving
+        between workers are left out.
 
         Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
         request timeout, ``patience_s``.
@@ -106,8 +108,8 @@ class Partitions:
         return await assigner.owners(self._client.session, self._turnstile, timeout_s)
 
     async def assignment(self, timeout_s: float | None = None) -> Assignment:
-        """Return which process each partition is assigned to. The result also lists recent reassignments,
-        with their times and reasons.
+        """Return which worker process should own each numbered part (partition) of the work. The result also lists
+        recent reassignments, with their times and reasons.
 
         Raises `Unavailable` if the backend does not answer within ``timeout_s`` seconds. The default is the client's
         request timeout, ``patience_s``.
@@ -115,9 +117,11 @@ class Partitions:
         return await assigner.read(self._client.session, self._turnstile, timeout_s)
 
     async def rebalance(self) -> Assignment:
-        """Divide all partitions among the present members now, and return the new assignment.
+        """Redistribute the work among the worker processes that are running now. Return the new assignment of its
+        numbered parts (partitions) to workers.
 
-        Partitions that are kept for an absent member (see ``grace_s`` of `join`) are given to others.
+        A worker that is restarting may have parts reserved for it; see ``grace_s`` in `join`. This call gives
+        those parts to others too.
         """
         return await assigner.rebalance(self._client.session, self._turnstile, self._ttl_s)
 
@@ -154,47 +158,49 @@ class PartitionLease(Lease):
             return (await self._open()).value
 
     async def save(self, checkpoint: bytes) -> None:
-        """Save ``checkpoint``, some bytes that the next owner of the partition can load.
+        """Save this worker's progress on its part of the work (its partition). A worker that takes over the part can
+        load ``checkpoint`` and resume from there.
 
-        Raises `StaleToken` or `LeaseLost` if another member owns the partition, and otherwise the same errors as
-        `OpenCell.put`.
+        Raises `StaleToken` or `LeaseLost` if another worker now owns the part. If the server does not answer, raises
+        `Unavailable` or `OutcomeUnknown`, like `OpenCell.put`.
         """
         async with self._lock:
             await cells.put(self._session, await self._open(), checkpoint, [])
 
     async def decline(self, for_s: float | None = None, why: str = "") -> None:
-        """Give up this partition of the work because this process cannot handle it, so that another process can try.
+        """Give up a part of the work (a partition) that this worker cannot handle, so that another worker can try it.
 
-        This process gets another partition in exchange, and its ``on_revoked`` callback is called as usual. It does
-        not get the declined partition again for ``for_s`` seconds. If ``for_s`` is None, that exclusion lasts until
-        this process leaves the group.
+        This worker gets a different part instead. The ``on_revoked`` callback that you passed to `Partitions.join` is
+        called for the declined part.
 
-        If all processes decline a partition, it has no owner, and a warning is logged. It is offered again when
-        ``for_s`` has passed, when a new process joins, or when you call `Partitions.rebalance`.
+        ``for_s`` is for how many seconds this worker refuses the part. With None, it refuses until it leaves and joins
+        again. ``why`` is your reason, for the history in `Partitions.assignment`.
 
-        ``why`` is your reason for declining. It is shown in the history of `Partitions.assignment`.
+        If all workers decline a part, it has no owner, and a warning is logged. It is offered again after ``for_s``
+        seconds, when a new worker joins, or when you call `Partitions.rebalance`.
         """
         await self._share.decline(self.partition, for_s, why)
 
     def report_load(self, load: float | None) -> None:
-        """Report how busy this partition is, so that partitions are divided among processes by
+        """Report the load of this part of the work (partition). The parts are then divided among worker processes by
         load rather than by count.
 
-        ``load`` is a non-negative number in any unit, such as records per second, as long as all processes use the same
-        one. It applies until this or a later owner reports a new load. Pass None to clear it. A partition with no
-        reported load is assumed to have the average load.
+        ``load`` may be in any unit, such as records per second, but all workers must use the same one. It
+        applies until this or a later owner reports again. None clears it. A part without a report is
+        assumed to have the average load.
 
-        The call returns at once. The latest report is stored in the background every few seconds, unless the lease has
-        ended by then. Raises `Misuse` if ``load`` is negative or not finite, and `Unsupported` if there are too many
-        partitions for the engine to store their loads.
+        The call returns at once. The latest report is sent to the server every few seconds, provided that this
+        worker still owns the part.
+
+        Raises `Misuse` if ``load`` is negative or not finite. Raises `Unsupported` if there are too many parts for the
+        server to store their loads.
         """
         self._session.refuse_fork()
         self._share.report_load(self.partition, self._claim_state, load)
 
     async def _open(self) -> cells.CellOpening:
-        """Return the cell (a value that only the lease's holder may write) that stores this partition's checkpoint.
-
-        The first call opens the cell for writing under this lease.
+        """Return the handle through which this worker saves checkpoints for its part of the work. The first call asks
+        the server for write access.
         """
         self._session.refuse_fork()
         if self._opened is None:
@@ -205,9 +211,10 @@ class PartitionLease(Lease):
 
 
 class Share(StaysInProcess):
-    """This process's share of the partitions (numbered parts of some work), as returned by `Partitions.join`.
+    """The partitions that one worker process currently owns. A partition is one numbered piece of a task,
+    such as one shard of a queue.
 
-    Leaving an ``async with`` block on this object releases the partitions.
+    `Partitions.join` returns this object. Leaving an ``async with`` block on it releases the partitions.
     """
 
     __slots__ = ("_session", "_share")
@@ -224,39 +231,43 @@ class Share(StaysInProcess):
 
     @property
     def member_id(self) -> str:
-        """This process's id in the group of processes that share the partitions, as listed by `Partitions.members`. It
-        is an empty string while this process is not in the group.
+        """This process's id among the workers that share a task, as listed by `Partitions.members`. It is an empty
+        string while this process is not one of them.
         """
         return self._share.member_id
 
     async def wait_change(self, timeout_s: float | None = None) -> bool:
-        """Wait until this process gains or loses a partition of the shared work, and return True. Return False if
-        ``timeout_s`` seconds pass first.
+        """Wait until this worker gains or loses a partition, such as a shard of a queue, and return True. Return False
+        if ``timeout_s`` seconds pass first.
         """
         return await self._share.wait_change(self._until(timeout_s))
 
     async def events(self, timeout_s: float | None = None) -> AsyncIterator[PartitionEvent[PartitionLease]]:
-        """Yield an event each time this process gains a partition (ASSIGNED) or must give one up (REVOKED).
+        """Yield an event each time this worker gains a part of the work (ASSIGNED), or must give one up (REVOKED). The
+        first events report the parts that it already owns.
 
-        This is an alternative to passing callbacks to `Partitions.join`. It starts with an event for each
-        partition that the process already owns. After a REVOKED event, the partition goes to its new owner only
-        when the caller asks for the next event. The iterator ends after `leave`, or when there has been no event
-        for ``timeout_s`` seconds.
+        After a REVOKED event, stop working on that part before you ask for the next event. Asking hands
+        the part to its new owner.
+
+        The iterator ends after `leave`, or after ``timeout_s`` seconds without an event. You can use it instead of
+        passing callbacks to `Partitions.join`.
         """
         self._share.start_stream()
         while (event := await self._share.read(self._until(timeout_s))) is not None:
             yield event
 
     async def change_weight(self, weight: int) -> None:
-        """Change this member's weight, which decides how many partitions it gets relative to the other members.
+        """Change how much of the work this process gets, relative to the other workers. For example, weight 2 gets
+        twice as much as weight 1.
 
-        ``weight`` replaces the one that was given to `Partitions.join`. Call this if the members are unevenly loaded.
+        ``weight`` replaces the value given to `Partitions.join`. Call this if the workers are unevenly loaded.
         """
         await self._share.change_weight(weight)
 
     async def leave(self) -> None:
-        """Give up all partitions that this process owns, and leave the group of processes that share them. Return once
-        every ``on_revoked`` callback has returned.
+        """Stop being a worker, and give up all parts of the work (partitions) that this process owns.
+
+        If you passed an ``on_revoked`` callback to `Partitions.join`, this waits until all its calls have returned.
         """
         await self._share.leave()
 

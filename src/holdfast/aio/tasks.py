@@ -20,14 +20,18 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class BlockCanceller(Protocol):
-    """Cancels the task that created this object, if `fire` is called before `disarm`."""
+    """An object that interrupts an ``async with lock:`` block when the lock is lost.
+
+    Create it in the task that runs the block. `fire` cancels that task. Call `disarm` when the block ends; after
+    that, `fire` does nothing.
+    """
 
     def fire(self) -> None: ...
 
     def disarm(self, error: BaseException | None) -> bool:
-        """Turn this task canceller off, because the block of code that it could cancel has ended.
+        """Stop this object from cancelling its task, because the task has left the ``async with`` block of its lock.
 
-        ``error`` is the exception that ended the block, or None. Return True if that exception is a
+        ``error`` is the exception that ended the block, or None. Return True if it is a
         cancellation that this object caused.
         """
         ...

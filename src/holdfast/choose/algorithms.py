@@ -51,18 +51,18 @@ class Algorithm:
     note: str = ""
 
     def code_for(self, nodes: int) -> str:
-        """Return example Python code that sets up this consistent-hashing algorithm. The options in the code suit a
-        cluster whose size is ``nodes``.
+        """Return a Python snippet that shows users how to set up this consistent-hashing algorithm. ``nodes`` is the
+        size of their cluster, and determines the options in the snippet.
         """
         return self.code.format(table_size=table_size(nodes), capacity=capacity(nodes))
 
     @property
     def to_agree_on(self) -> int:
-        """How much configuration the clients must share, on a scale from 0 to 2. Clients that do not share it may
-        map a key to different nodes.
+        """A score from 0 to 2 for how much configuration this consistent-hashing algorithm needs to be identical
+        in all programs that use it.
 
-        0 means that they need only the same node names. 1 means that the nodes must also be in the same order. 2 means
-        that the option ``capacity`` must match as well.
+        At 0, the node names must match. At 1, their order must match too. At 2, so must the maximum
+        number of nodes, ``capacity``.
         """
         return 2 if self.capacity else int(ALGORITHMS[self.algorithm].ordered)
 
@@ -191,9 +191,10 @@ class RingFigures(NamedTuple):
 
 
 def shipped_ring_figures(nodes: int) -> tuple[int, dict[str, RingFigures]]:
-    """Return the benchmark results bundled with holdfast for the ring size that is closest to ``nodes`` nodes.
+    """Return holdfast's bundled benchmark results for consistent-hashing algorithms.
 
-    The result is the number of nodes used in that benchmark, and the measurements of each consistent-hashing algorithm.
+    The benchmark was run at several cluster sizes. Pick the size closest to ``nodes``, and return it
+    with each algorithm's results.
     """
     tables = {int(one.title.split()[0].replace(",", "")): one for one in shipped.tables("placement", "All algorithms")}
     size = min(tables, key=lambda one: abs(math.log(one / nodes)))
@@ -204,7 +205,8 @@ def shipped_ring_figures(nodes: int) -> tuple[int, dict[str, RingFigures]]:
             def figure(column: str, row: str = one.title) -> float | None:
                 return table.figure(row, column)
 
-            # The column "max / mean" is empty if the benchmark used too few keys.
+            # "max / mean" is the busiest node's load relative to the average. The benchmark table leaves it empty if
+            # there were too few keys per node to measure it.
             most = table.numbers(one.title, "max / mean")
             found[one.key] = RingFigures(
                 figure("get_node, hot, ns") or 0.0, figure("batch, cold, ns") or 0.0, figure("bytes / node") or 0.0,

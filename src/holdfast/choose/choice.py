@@ -27,11 +27,10 @@ measured on a shared machine.
 
 @dataclass(frozen=True)
 class Rule(Generic[C]):
-    """A requirement that a candidate, such as a lock service, must meet before the command
-    `holdfast choose` will recommend it.
+    """A user's requirement, used to rule out lock backends or hashing algorithms before one is recommended.
 
-    ``broken`` is a function that takes a candidate. It returns why the candidate fails the requirement, or None
-    if the candidate meets it.
+    ``broken`` is a function that checks one backend or algorithm. It returns why the requirement is
+    not met, or None if it is.
     """
 
     title: str
@@ -40,23 +39,21 @@ class Rule(Generic[C]):
 
 @dataclass(frozen=True)
 class Criterion(Generic[C]):
-    """A measure, such as latency, by which `holdfast choose` ranks the candidates that it might recommend.
-
-    ``figure`` returns a candidate's value, or None if it has none; such candidates rank last. ``shown`` formats a value
-    as text. If ``more`` is true, higher values are better. Two values count as equal if the larger is at most
-    ``tolerance`` times the smaller.
-    """
+    """A measure, such as latency, for ranking lock backends or hashing algorithms in order to recommend one."""
 
     title: str
+    # Returns a measurement, such as a lock backend's latency. None means "not measured", and ranks last.
     figure: Callable[[C], float | None]
+    # Formats a measurement for display.
     shown: Callable[[float], str]
+    # Whether higher measurements are better, as for throughput.
     more: bool = False
+    # Two measurements count as a tie if they differ by at most this factor.
     tolerance: float = 1.0
 
     def sort_key(self, candidate: C) -> float:
-        """Return a number for sorting ``candidate``, for example a lock backend, by this measure, for example latency.
-
-        Better candidates get lower numbers. A candidate that was not measured sorts last.
+        """Return a sort key that puts the best ``candidate`` first, for example the lock backend with the lowest
+        latency. Candidates that were not measured come last.
         """
         figure = self.figure(candidate)
         if figure is None:
@@ -64,11 +61,10 @@ class Criterion(Generic[C]):
         return -figure if self.more else figure
 
     def keeps(self, candidate: C, best: C) -> bool:
-        """Return whether ``candidate`` stays in the running when it is compared with ``best``
-        on this ranking criterion.
+        """Return whether ``candidate`` is at least nearly as good as ``best``. For example, is this lock backend nearly
+        as fast as the fastest one?
 
-        It stays if it is better than ``best``, or worse by at most the factor ``self.tolerance``. For example, on
-        latency, a lock backend stays if it is nearly as fast as the fastest one.
+        "Nearly" means worse by at most the factor ``self.tolerance``.
         """
         figure, best_figure = self.figure(candidate), self.figure(best)
         if figure is None or best_figure is None:
@@ -78,8 +74,8 @@ class Criterion(Generic[C]):
         return worse <= better or larger <= self.tolerance * smaller
 
     def format_figure(self, candidate: C) -> str:
-        """Return the measured value of ``candidate`` as text, for example the latency of a lock backend. Return "not
-        measured" if there is no value.
+        """Format a measurement for display, such as the latency of the lock backend ``candidate``. Return "not
+        measured" if there is none.
         """
         figure = self.figure(candidate)
         return "not measured" if figure is None else self.shown(figure)
@@ -87,9 +83,9 @@ class Criterion(Generic[C]):
 
 @dataclass(frozen=True)
 class RankedCandidate(Generic[C]):
-    """One candidate, such as a lock service, in the ranked recommendations of `holdfast choose`.
+    """One entry in a ranked list of lock backends or hashing algorithms to recommend to a user.
 
-    ``behind`` explains why it ranks behind the first choice; it is empty for the first choice itself.
+    ``behind`` says why it lost to the winner, and is empty for the winner itself.
     """
 
     candidate: C
@@ -98,7 +94,7 @@ class RankedCandidate(Generic[C]):
 
 @dataclass(frozen=True)
 class RefusedCandidate(Generic[C]):
-    """A lock backend or other candidate that `holdfast choose` will not recommend. ``reasons`` says which of the
+    """A lock backend or hashing algorithm that cannot be recommended to a user. ``reasons`` says which of the
     user's requirements it fails.
     """
 
@@ -108,11 +104,10 @@ class RefusedCandidate(Generic[C]):
 
 @dataclass(frozen=True)
 class RankedChoice(Generic[C]):
-    """The ranked alternatives (lock services or hashing algorithms) from which `holdfast choose` recommends one.
+    """The result of comparing several candidates, such as lock backends, in order to recommend one to a user.
 
-    ``ranked`` lists the candidates that meet all of the user's requirements, best first. ``refused`` lists the others,
-    beginning with the one that misses the fewest requirements. ``criteria`` contains the titles of the criteria by
-    which the candidates were compared.
+    ``ranked`` has those that meet the user's requirements, best first. ``refused`` has the others, nearest miss first.
+    ``criteria`` names what was compared, such as speed.
     """
 
     ranked: tuple[RankedCandidate[C], ...]
@@ -121,15 +116,13 @@ class RankedChoice(Generic[C]):
 
     @property
     def best(self) -> C | None:
-        """The highest-ranked candidate, which is recommended to the user; None if no
-        candidate meets all requirements.
-        """
+        """The lock backend or hashing algorithm to recommend, or None if none meets the user's requirements."""
         return self.ranked[0].candidate if self.ranked else None
 
     @property
     def runner_up(self) -> RankedCandidate[C] | None:
-        """The candidate that ranks second among those that meet all requirements, or None
-        if there are fewer than two.
+        """The second-best lock backend or hashing algorithm to recommend, or None if fewer than two
+        meet the user's requirements.
         """
         return self.ranked[1] if len(self.ranked) > 1 else None
 

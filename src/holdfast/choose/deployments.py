@@ -53,9 +53,9 @@ class Deployment:
     """A way to run a lock service, such as a single Redis server or three etcd members. ``servers`` is
     how many servers it needs.
 
-    Two fields say how soon a lock becomes free after its holder has died. ``claim_lasts_s(ttl_s)`` returns the seconds
-    until the holder's lease expires. Some services notice the death without waiting for that, after ``death_noticed_s``
-    seconds. For the others, that field is None.
+    The function ``claim_lasts_s`` takes a lock's TTL, and returns how many seconds a dead holder can block the lock.
+
+    ``death_noticed_s`` is how many seconds the service needs to detect a dead holder, or None if it cannot detect one.
     """
 
     key: str
@@ -100,18 +100,19 @@ class Deployment:
         return max(next(fits, self.shortest_ttl_s), self.shortest_ttl_s)
 
     def needs_death_detection(self, takeover_s: float) -> bool:
-        """Return whether to turn on this lock service's detection of dead lock holders.
+        """Return whether waiting for a lease to expire is too slow for a user who needs a dead holder's lock freed
+        within ``takeover_s`` seconds.
 
-        ``takeover_s`` is the user's limit on how many seconds a dead holder may block a lock. The result is True if the
-        service offers detection, and even its shortest lease would expire too late.
+        If so, the server should detect dead holders itself. Always return False for a server that cannot do that.
         """
         return self.death_noticed_s is not None and takeover_s < self.claim_lasts_s(self.shortest_ttl_s)
 
     def kind_after(self, fault: str) -> str:
-        """Return what happens to the locks in this deployment after ``fault``, such as a server crash.
+        """Return how this lock service copes with ``fault``, such as a server crash.
 
-        The result is `KEPT` if the locks stay intact, `FORGETS` if their latest changes may be lost, and `STOPS` if no
-        lock can be acquired until someone repairs the service.
+        - `KEPT`: all locks stay intact.
+        - `FORGETS`: recent acquisitions and releases may be lost.
+        - `STOPS`: no lock can be acquired until someone repairs the service.
         """
         return self.faults[fault].kind
 
@@ -124,7 +125,7 @@ class Deployment:
 
     @property
     def faults_without_loss(self) -> int:
-        """The number of failure scenarios in `FAULTS` that this deployment survives without losing locks or data."""
+        """How many kinds of fault, such as a server crash, this lock service survives without losing locks or data."""
         return sum(outcome.kind == KEPT for outcome in self.faults.values())
 
 

@@ -43,10 +43,10 @@ class LockFigures:
 
 @dataclass(frozen=True, slots=True)
 class MeasuredLocks:
-    """The measured speed of locks on each kind of lock service.
+    """Benchmark results for the speed of locks on each kind of lock service.
 
-    There are two sets of benchmark results. The field ``figures`` has those that are bundled with holdfast. The field
-    ``here`` has those measured on the user's own servers, which take precedence.
+    ``figures`` has the results that are bundled with holdfast. ``here`` has results measured on the user's own servers.
+    If both cover a service, the user's results are used.
     """
 
     figures: Mapping[str, LockFigures]

@@ -32,15 +32,16 @@ class LockingMode(Enum):
 
     @property
     def title(self) -> str:
-        """The name of this locking mode as it is shown to users, such as "wait in the queue each time"."""
+        """A label for users that says whether a process queues for a lock on every use, or keeps the
+        lock for reuse ("sticky").
+        """
         return {"QUEUE": "wait in the queue each time", "STICKY": "sticky", "BATCH": "sticky, in batches of 5 ms"}[
             self.name
         ]
 
 
 class ModeOnDeployment(NamedTuple):
-    """The benchmark results for one process that acquires the same lock many times, on one server setup (deployment)
-    such as a single Redis server.
+    """Benchmark results for one way of using a lock repeatedly, on one kind of lock server.
 
     ``mode`` says whether the process releases the lock after each critical section, or keeps it for the next one.
     Values that were not measured are None.
@@ -56,8 +57,8 @@ class ModeOnDeployment(NamedTuple):
 
 
 def may_be_sticky(answers: LockAnswers) -> bool:
-    """Return whether the user's answers to `holdfast choose lock` allow a sticky lock, which a process keeps
-    between two uses to save time.
+    """Return whether the user's requirements, ``answers``, allow a sticky lock. A process keeps such a lock after its
+    critical section, so that the next acquisition is faster.
     """
     return answers.recipe == "lock" and answers.double != "token" and (answers.again == "same" or not answers.contended)
 
@@ -65,14 +66,13 @@ def may_be_sticky(answers: LockAnswers) -> bool:
 def choose_mode(
     answers: LockAnswers, pair_s: float | None, turns_per_s: float | None, figures: LockFigures | None
 ) -> RankedChoice[ModeOnDeployment]:
-    """Recommend how a process should acquire a lock that it uses many times. Return all the ways to do so, best first.
+    """Recommend whether a process should release a lock after each use, or keep it for reuse. Return
+    the alternatives, best first.
 
-    A process can queue for the lock each time ("queue"). It can keep the lock until another process wants it
-    ("sticky"), or a little longer still ("batched").
+    ``answers`` are the user's requirements, and ``figures`` the benchmark results, if any.
 
-    ``answers`` are the user's answers to `holdfast choose lock`. ``pair_s`` is the time to acquire and release a free
-    lock, and ``turns_per_s`` is how often per second the lock can change hands. Both include network latency.
-    ``figures`` are the benchmark results, or None.
+    ``pair_s`` is the time to acquire and release a free lock. ``turns_per_s`` is how often per second the lock can
+    change hands. Both include network latency.
     """
     hold_s = answers.hold_ms / 1e3
     if figures is None:
@@ -92,12 +92,11 @@ def choose_mode(
 
 
 def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
-    """Return the rules by which `holdfast choose lock` excludes locking modes that do not suit the user's ``answers``.
+    """Return the checks that decide whether a user can be advised to keep a lock for reuse, instead
+    of releasing it each time.
 
-    A locking mode says whether a process releases a lock after each use, or keeps it for reuse. Each rule takes a mode,
-    and returns a reason to reject it, or None.
-
-    For example, if the user wants fairness, one rule rejects the mode that reuses a lock while others wait.
+    ``answers`` are the user's requirements. For example, a user who wants fairness should not
+    reuse a lock while others wait.
     """
 
     def recipe(one: ModeOnDeployment) -> str | None:
@@ -143,8 +142,9 @@ def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
 
 
 def criteria(answers: LockAnswers) -> list[Criterion[ModeOnDeployment]]:
-    """Return the criteria for ranking the locking modes, most important first, given the user's answers
-    to `holdfast choose lock`.
+    """Return the measures for comparing ways to use a lock, such as releasing it each time or keeping it for reuse.
+
+    The most important measure for the user's requirements, ``answers``, comes first.
     """
     again = Criterion[ModeOnDeployment]("time to take it again", lambda one: one.pair_s, duration, tolerance=SAME)
     turns = Criterion[ModeOnDeployment](

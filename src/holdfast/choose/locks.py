@@ -19,21 +19,19 @@ from .locking_modes import LockingMode, ModeOnDeployment, choose_mode, may_be_st
 
 
 class LockCandidate(NamedTuple):
-    """A server setup for locks that `holdfast choose lock` may recommend, with the speed that
-    the user can expect from it.
+    """A lock server setup, such as a single Redis server, with the speed that a user can expect from it.
 
-    ``pair_s`` is the time to acquire and release a free lock, including the user's network latency.
-    ``quickest_s`` is the best case for that, where the client may keep the lock for reuse instead of asking the
-    server again. ``turns_per_s`` is how often per second a busy lock can change hands. All three are None if
-    the setup was not measured.
+    The speeds are None if the setup was not benchmarked.
     """
 
     deployment: Deployment
+    # The seconds to acquire and release a free lock, including the user's network latency.
     pair_s: float | None
     quickest_s: float | None
     """The best-case time to acquire and release a free lock, in seconds. It assumes that the process caches the lock
     between uses (``sticky=True``), if the user's requirements allow that.
     """
+    # How many times per second a busy lock can pass from one holder to the next.
     turns_per_s: float | None
     setup_steps: int
     """A score for the user's setup effort. 0 means no work. 1 means reconfiguring a server that already runs. If new
@@ -43,7 +41,9 @@ class LockCandidate(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LockAdvice:
-    """What the command `holdfast choose lock` recommends to a user."""
+    """A recommendation of which lock server a user should run, and how to use it. The command
+    `holdfast choose lock` prints it.
+    """
 
     answers: LockAnswers
     measured: MeasuredLocks
@@ -58,10 +58,10 @@ class LockAdvice:
 
 
 def candidates(answers: LockAnswers, measured: MeasuredLocks) -> list[LockCandidate]:
-    """Return every kind of lock server deployment that could be recommended, with its estimated speed for this user.
+    """Return all lock server setups, such as a single Redis server, each with an estimate of its speed for this user.
 
-    ``answers`` are the user's answers to the questions of `holdfast choose lock`, and ``measured``
-    has the benchmark results.
+    The estimate combines the lock benchmarks in ``measured`` with the user's ``answers`` about
+    their network and workload.
     """
     found: list[LockCandidate] = []
     for one in DEPLOYMENTS:
@@ -185,20 +185,21 @@ def criteria(answers: LockAnswers) -> list[Criterion[LockCandidate]]:
 
 
 def describe_setup(setup_steps: float) -> str:
-    """Turn the effort score ``setup_steps`` into words that tell a user what to set up for a lock service.
+    """Describe what a user must set up to run a lock service, given the code ``setup_steps``.
 
-    A score of 0 gives "nothing". 1 gives "a setting": the user must reconfigure an existing server. A higher score is
-    the number of new servers plus 1, so 4 gives "3 servers".
+    - 0 gives "nothing".
+    - 1 gives "a setting", meaning a change to an existing server.
+    - 2 gives "1 server", 3 gives "2 servers", and so on.
     """
     servers = int(setup_steps) - 1
     return ("nothing", "a setting")[int(setup_steps)] if servers < 1 else f"{servers} server{'s' * (servers > 1)}"
 
 
 def advise(answers: LockAnswers, measured: MeasuredLocks) -> LockAdvice:
-    """Recommend a server setup for locks, a lease length, and whether a process should keep its lock between uses.
+    """Recommend which lock server a user should run, such as Redis or etcd, and which lock options to
+    use, such as the lease length.
 
-    ``answers`` are the user's answers to the questions of `holdfast choose lock`, and ``measured``
-    has the benchmark results.
+    ``answers`` are the user's requirements, and ``measured`` has the benchmark results.
     """
     choice = choose(candidates(answers, measured), rules(answers), criteria(answers))
     best = choice.best
@@ -211,9 +212,9 @@ def advise(answers: LockAnswers, measured: MeasuredLocks) -> LockAdvice:
 
 
 def _site_warnings(answers: LockAnswers, best: Deployment | None) -> list[str]:
-    """Return advice for the user on how locks can cope with the loss of a data centre.
+    """Return tips on how a user's lock servers can cope with the loss of a data centre.
 
-    ``best`` is the recommended deployment, or None if none is suitable.
+    ``answers`` are the user's requirements. ``best`` is the server setup that suits them best, or None if none does.
     """
     found: list[str] = []
     if answers.site_loss == "continue" and answers.sites != "3":

@@ -75,7 +75,8 @@ def measure(
 
     If no keys are given, integers are used. Algorithms that do not support the nodes' weights are skipped.
 
-    To measure the algorithms that are compatible with another program, pass its name, as in ``places_as="twemproxy"``.
+    Pass ``places_as="twemproxy"``, for example, to measure only the algorithms that map keys to the
+    same nodes as twemproxy does.
     """
     found: dict[str, RingFigures] = {}
     for one in CANDIDATES:
@@ -120,18 +121,15 @@ def _one_by_one(placement: Placement, keys: Sequence[Key]) -> None:
 
 
 def _excess(placement: Placement, keys: Sequence[Key], *, sampled: bool) -> float:
-    """Measure how unevenly a hashing algorithm spreads ``keys`` over its nodes.
+    """Measure how unevenly the hashing scheme ``placement`` spreads ``keys`` over its nodes.
 
-    The result compares the busiest node's load with what it would be if the keys were assigned at random. For
-    example, 1.2 means 20% more load.
-
-    There is one special case: ``placement`` is a `HashRing`, and ``sampled`` is true because the keys are just a
-    sample. The keys are then ignored. The result is the largest node's share of the ring, divided by its fair share.
+    For example, 1.2 means that the busiest node has 20% more load than an ideal scheme would give it.
     """
     if sampled and isinstance(placement, HashRing):
+        # The keys are only made-up samples. A hash ring needs none: its arcs give each node's exact share.
         return _busiest(balance(placement))
-    # Even a perfect algorithm spreads a finite sample of keys unevenly. So the baseline for the comparison is a random
-    # assignment of the same number of keys.
+    # Even an ideal hash function gives some nodes more keys than others, by chance. So compare the busiest node with
+    # the busiest one under a random assignment of the same number of keys.
     weights = [node.weight for node in placement.nodes.values()]
     even = Counter(random.Random(5).choices(list(placement.nodes), weights, k=len(keys)))
     found = Counter(placement.locate(keys))
@@ -143,10 +141,12 @@ def _busiest(shares: Balance) -> float:
 
 
 def _changes(placement: Placement, keys: Sequence[Key]) -> tuple[float, float, float]:
-    """Measure the cost of removing a node from ``placement``, a consistent-hashing scheme, using the sample ``keys``.
+    """Measure the cost of removing a node from ``placement``, such as a hash ring, using the sample
+    ``keys``. Return three numbers:
 
-    Return three numbers: the median time of a removal in milliseconds; the number of keys that moved, divided by the
-    number that had to move; and the fraction of the moved keys that moved unnecessarily.
+    - The median time of a removal, in milliseconds.
+    - Keys moved per key on the removed node. The ideal is 1.
+    - The fraction of moved keys that were not on the removed node. The ideal is 0.
     """
     if len(placement) < 2:
         return 0.0, 1.0, 0.0

@@ -62,7 +62,9 @@ class Question:
         return number
 
     def format(self, answer: Any) -> str:
-        """Format an answer to this question of `holdfast choose` the way a user would type it on the command line."""
+        """Convert the value of a questionnaire answer to the text that a user would type for it.
+        For example, 5.0 becomes "5".
+        """
         if self.multiple:
             return ",".join(one for one in self.choices if one in answer) or NOTHING
         return answer if isinstance(answer, str) else f"{answer:g}"
@@ -72,8 +74,8 @@ NOTHING = "nothing"
 
 
 def as_flags(questions: Iterable[Question], answers: Any) -> dict[str, str]:
-    """Convert a user's ``answers`` to the ``questions`` of `holdfast choose` into the equivalent command-line options.
-    Return a dict that maps each option to its value.
+    """Convert a user's ``answers`` to a questionnaire into the equivalent command-line options, such
+    as ``{"--hold-ms": "5"}``.
     """
     return {question.flag: question.format(getattr(answers, question.name)) for question in questions}
 

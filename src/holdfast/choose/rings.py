@@ -122,7 +122,9 @@ each other count as equal.
 
 @dataclass(frozen=True, slots=True)
 class RingAnswers:
-    """The answers to all questions of `holdfast choose ring`, one field for each question."""
+    """A user's requirements for a consistent-hashing algorithm. Each field is the answer to one
+    question in a questionnaire.
+    """
 
     nodes: int
     weights: str
@@ -140,7 +142,9 @@ class RingAnswers:
 
 
 class RingCandidate(NamedTuple):
-    """A consistent-hashing algorithm that could be recommended, with its measurements if there are any."""
+    """A consistent-hashing algorithm with its benchmark results, if any. These are compared to find the
+    best algorithm for a user.
+    """
 
     algorithm: Algorithm
     figures: RingFigures | None
@@ -173,7 +177,9 @@ class RingMeasured(NamedTuple):
 
 
 def advise(answers: RingAnswers, measured: RingMeasured) -> RingAdvice:
-    """Recommend a consistent-hashing algorithm according to the user's answers."""
+    """Recommend a consistent-hashing algorithm, given the user's requirements in ``answers`` and the
+    benchmark results in ``measured``.
+    """
     compatible = [one for one in CANDIDATES if answers.agree in OTHERS or not one.places_as]
     found: list[RingCandidate] = []
     for one in compatible:
@@ -268,8 +274,9 @@ OTHERS = {
 
 
 def criteria(answers: RingAnswers) -> list[Criterion[RingCandidate]]:
-    """Return the criteria for ranking consistent-hashing algorithms, most important first. The preference that the user
-    stated in ``answers`` determines which criteria apply, and their order.
+    """Return the measures by which to rank consistent-hashing algorithms, most important first.
+
+    They depend on ``answers.prefer``: whether the user cares most about simplicity, even load, speed or memory.
     """
     agree = Criterion[RingCandidate](
         "what programs must agree on", lambda one: one.algorithm.to_agree_on, lambda number: AGREED[int(number)]

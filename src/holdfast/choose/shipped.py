@@ -55,13 +55,13 @@ class MeasuredTable(NamedTuple):
 
 @functools.cache
 def load(name: str) -> Mapping[str, Any]:
-    """Read a data file with measurements that is shipped with the package."""
+    """Load the benchmark results called ``name`` from a JSON file inside the holdfast package."""
     text = resources.files("holdfast.choose").joinpath("measured", f"{name}.json").read_text("utf-8")
     return cast(Mapping[str, Any], json.loads(text))
 
 
 def source(name: str) -> FigureSource:
-    """Return which command and which machine produced the measurements in the data file ``name``."""
+    """Return the command and the machine that produced holdfast's bundled benchmark results called ``name``."""
     data = load(name)
     return FigureSource(data["made_by"], data["machine"], data.get("page", ""))
 

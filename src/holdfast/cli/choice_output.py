@@ -12,7 +12,7 @@ C = TypeVar("C")
 
 
 def show_reasons(choice: RankedChoice[C], criteria: Sequence[Criterion[C]], title: Callable[[C], str]) -> None:
-    """Print why `holdfast choose` recommends the best-ranked candidate, and name the runner-up."""
+    """Print why a lock backend or hashing algorithm is being recommended to the user, and name the runner-up."""
     best = choice.best
     assert best is not None
     others = len(choice.ranked) - 1
@@ -29,7 +29,9 @@ def show_reasons(choice: RankedChoice[C], criteria: Sequence[Criterion[C]], titl
 
 
 def show_refused(choice: RankedChoice[C], title: Callable[[C], str]) -> None:
-    """Print the candidates that `holdfast choose` ruled out, each with the requirements that it does not meet."""
+    """Print the lock backends or hashing algorithms that cannot be recommended, each with the user's
+    requirements that it fails.
+    """
     if choice.refused:
         show_text("\nRuled out:")
         for one in choice.refused:
@@ -37,8 +39,8 @@ def show_refused(choice: RankedChoice[C], title: Callable[[C], str]) -> None:
 
 
 def show_nothing_left(choice: RankedChoice[C], title: Callable[[C], str]) -> None:
-    """Print that `holdfast choose` has no candidate that meets all of the user's requirements,
-    and list the closest ones.
+    """Tell the user that no lock backend or hashing algorithm meets all their requirements, and
+    list those that come closest.
     """
     show_text("Nothing meets all requirements. The closest:")
     fewest = len(choice.refused[0].reasons)
@@ -56,11 +58,10 @@ def show_answers(flags: dict[str, str]) -> None:
 def choice_as_dict(
     choice: RankedChoice[C], key: Callable[[C], str], about: Callable[[C], dict[str, Any]]
 ) -> dict[str, Any]:
-    """Convert ``choice`` to a dictionary for the JSON output of `holdfast choose`. ``choice`` is a ranking of
-    candidates, such as lock backends.
+    """Convert ``choice``, a ranking of lock backends or hashing algorithms, to a dictionary for JSON output.
 
-    ``key`` is a function that returns a candidate's name. ``about`` is a function that returns more JSON fields for a
-    candidate, such as its speed.
+    The function ``key`` returns the name of one ranked item. The function ``about`` returns its other JSON
+    fields, such as its speed.
     """
 
     def refused(one: RefusedCandidate[C]) -> dict[str, Any]:

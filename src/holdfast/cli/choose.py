@@ -115,10 +115,10 @@ def lock(given: Mapping[str, Any], measure: bool, engine: SecretUrl | None, as_j
 def _measured_locks(
     engine: SecretUrl | None, measured: MeasuredLocks, answers: LockAnswers
 ) -> tuple[MeasuredLocks, LockAnswers]:
-    """Benchmark locks on the backend at the URL ``engine``, for the command `holdfast choose lock --measure`.
+    """Benchmark locks on the server at the URL ``engine``, in order to advise the user on which lock server to use.
 
-    Return a copy of ``measured`` with the new results added, and a copy of the user's ``answers`` to the command's
-    questions. A user who gives a URL evidently runs that backend already, so the returned answers say so.
+    Return updated copies of the benchmark results, ``measured``, and of the user's questionnaire, ``answers``. If a URL
+    was given, the questionnaire now says that the user already runs such a server.
     """
     from ..choose.measure_locks import measure
 
@@ -207,10 +207,11 @@ def nodes_of(text: str) -> Mapping[str, Node]:
 
 
 def answers_from(nodes: Mapping[str, Node]) -> dict[str, str]:
-    """Work out from ``nodes`` whether the user needs weights and zones, so that `holdfast choose ring` need not ask.
+    """Prefill the questionnaire for choosing a consistent-hashing algorithm, from the user's
+    list of servers, ``nodes``.
 
-    Return a dictionary of answers. It contains ``"weights": "yes"`` if the nodes have different weights, and
-    ``"zones": "yes"`` if any node has a zone.
+    The result contains ``"weights": "yes"`` if the servers have different weights, and
+    ``"zones": "yes"`` if any server has a zone.
     """
     weights, zones = {node.weight for node in nodes.values()}, {node.zone for node in nodes.values()}
     return {**({"weights": "yes"} if len(weights) > 1 else {}), **({"zones": "yes"} if zones - {None} else {})}

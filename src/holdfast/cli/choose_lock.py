@@ -27,7 +27,7 @@ def title(one: LockCandidate) -> str:
 
 
 def show(advice: LockAdvice) -> None:
-    """Print the recommended engine and kind of lock, the reasons, and all candidates."""
+    """Print which lock server the user should run and why, with example code and a comparison of the alternatives."""
     choice = advice.choice
     if choice.best is None or advice.mode is None or advice.mode.best is None:
         show_nothing_left(choice, title)
@@ -50,17 +50,16 @@ def show(advice: LockAdvice) -> None:
 
 
 def show_notes(notes: Iterable[str]) -> None:
-    """Print the caveats that accompany a recommendation, each prefixed with "Note:". Empty ``notes`` are skipped."""
+    """Print each non-empty string in ``notes`` on a new line that starts with "Note:"."""
     for note in filter(None, notes):
         show_text(f"Note: {note}")
 
 
 def code(best: Deployment, mode: LockingMode, advice: LockAdvice) -> str:
-    """Return example Python code that connects to a backend and creates a lock, as recommended
-    by `holdfast choose lock`.
+    """Return a Python snippet that shows the user how to connect to the recommended lock server,
+    ``best``, and create a lock.
 
-    ``best`` is the recommended server setup. ``mode`` adds options to the lock, such as ``sticky=True``. ``advice``
-    supplies the kind of lock and its lease length.
+    The lock's type and TTL come from ``advice``. ``mode`` adds further arguments, such as ``sticky=True``.
     """
     url = best.url
     if best.servers and best.needs_death_detection(advice.answers.takeover_s):
@@ -76,7 +75,9 @@ def code(best: Deployment, mode: LockingMode, advice: LockAdvice) -> str:
 
 
 def side_by_side(advice: LockAdvice) -> Any:
-    """Return a table that compares all engines that meet the user's requirements."""
+    """Return a table that compares the lock servers recommended in ``advice``, by setup effort,
+    speed and fault tolerance.
+    """
     from .tables import plain_table
 
     speeds = ("free lock", "holders/s")
@@ -96,12 +97,13 @@ def side_by_side(advice: LockAdvice) -> Any:
 
 
 def free_after(one: Deployment, ttl_s: float, takeover_s: float) -> str:
-    """Return how soon a lock becomes free after its holder has died, as a text such as ``≤ 15 s``.
+    """Return how soon the lock service ``one`` frees the lock of a holder that has died, as a text such as ``≤ 15 s``.
 
-    ``one`` is the lock service. Normally the result is the time until a lease of ``ttl_s`` seconds expires.
+    Normally this is when a lease of ``ttl_s`` seconds expires. If the service detects dead
+    holders, it is the detection time.
 
-    Some services can detect the death sooner, and the result is then their detection time. SQLite always detects it.
-    Other services are assumed to do so only if no lease could expire within the user's limit of ``takeover_s`` seconds.
+    Detection is always on for SQLite. Elsewhere it counts as on only if the user needs it to get locks freed
+    within ``takeover_s`` seconds.
     """
     if one.death_noticed_s is not None and (not one.servers or one.needs_death_detection(takeover_s)):
         return f"≤ {one.death_noticed_s:g} s"
@@ -109,10 +111,10 @@ def free_after(one: Deployment, ttl_s: float, takeover_s: float) -> str:
 
 
 def show_modes(mode: RankedChoice[ModeOnDeployment]) -> None:
-    """Print the section "How to take the lock" of the output of `holdfast choose lock`.
+    """Print advice on how a program should acquire a lock that it uses often.
 
-    The section ranks the ways to take a lock, such as queueing each time or keeping the lock between uses. It then
-    shows how much slower polling is than waiting in a queue.
+    The alternatives in ``mode``, such as queueing each time, are listed best first. A last line shows how
+    much slower polling would be.
     """
     show_text("\nHow to take the lock:")
     for index, placed in enumerate(mode.ranked):
@@ -137,8 +139,8 @@ def show_modes(mode: RankedChoice[ModeOnDeployment]) -> None:
 
 
 def show_others(best: Deployment) -> None:
-    """Print benchmark results that compare holdfast's lock with those of other libraries, on the engine that
-    `holdfast choose lock` recommends (``best``).
+    """Print benchmark results that compare holdfast's lock with other libraries' locks, on the kind of server given
+    by ``best``, such as Redis.
     """
     table = shipped.table("locks", best.engine, BENCHMARK_TABLE_HEADING)
     figures: list[str] = []
@@ -151,7 +153,7 @@ def show_others(best: Deployment) -> None:
 
 
 def show_sources(advice: LockAdvice) -> None:
-    """Print where and when the speeds in a recommendation were measured."""
+    """Print where and when the lock benchmarks quoted in ``advice`` were run."""
     measured = advice.measured
     if measured.here_source is not None:
         names = " and ".join(measured.here)

@@ -77,19 +77,24 @@ def command(engine: SecretUrl | None, spoil: bool, as_json: bool) -> None:
 
 
 def print_event(seconds: float, recorded: int, what: str) -> None:
-    """Print an event of the demo, with its time and the number of finished files."""
+    """Print a progress line for ``holdfast demo``, a batch job that hashes files while faults are injected.
+
+    ``what`` is the event, such as a worker being killed. ``recorded`` is the number of files hashed so far.
+    """
     click.echo(f"{seconds:5.1f} s  {recorded:6,} files finished  event: {what}")
     sys.stdout.flush()
 
 
 def print_nothing(seconds: float, recorded: int, what: str) -> None:
-    """Do nothing. With JSON output, this replaces the callback that prints each event of the demo, because the
-    final report lists all events.
+    """Ignore a progress event. This callback is used with JSON output, where all events are
+    printed together at the end.
     """
 
 
 def print_report(report: demo.DemoReport) -> None:
-    """Print what each worker of the demo did, and the results of all checks."""
+    """Print the outcome of ``holdfast demo``, which runs a batch job while killing and pausing its workers. Show what
+    each worker did, and whether the job's results are correct.
+    """
     from .tables import plain_table
 
     counted = ("recorded", "taken over", "refused")

@@ -18,9 +18,10 @@ COLOURS = {"unsafe": "red", "risky": "yellow", "unknown": "magenta", "note": "cy
 
 
 def print_report(report: DoctorReport, everything: bool) -> None:
-    """Print what was found about an engine's settings, the unsafe ones first.
+    """Print the report of ``holdfast doctor``, which checks a lock server for settings that could break its locks.
+    Unsafe settings come first.
 
-    With ``everything``, also print the checks that found nothing wrong, and all settings of the servers.
+    With ``everything``, also print the checks that passed, and all server settings.
     """
     several = len([node for node in report.facts.nodes if node.says]) > 1
     for finding in report.findings:
@@ -72,9 +73,10 @@ def measured(report: DoctorReport) -> list[str]:
 
 
 def settings(facts: EngineFacts) -> list[tuple[str, str, str]]:
-    """Return the settings of all servers, as tuples of a server, a name and a value.
+    """List the configuration that was read from a backend's servers, ``facts``, as tuples of
+    ``(server, setting, value)``.
 
-    If a setting could not be read, its value is the reason.
+    If a setting could not be read, its value says why.
     """
     found = [("all", name, value) for name, value in facts.says.items()]
     for node in facts.nodes:
@@ -84,7 +86,7 @@ def settings(facts: EngineFacts) -> list[tuple[str, str, str]]:
 
 
 def verdict(findings: Sequence[Finding]) -> str:
-    """Return the number of problems by severity, as text such as ``2 unsafe, 1 risky``."""
+    """Summarize the problems found in a lock server's configuration, as a text such as ``2 unsafe, 1 risky``."""
     counts = {one: sum(finding.severity == one for finding in findings) for one in SEVERITIES}
     words: dict[Severity, str] = {"unsafe": "unsafe", "risky": "risky", "unknown": "could not be read"}
     return (

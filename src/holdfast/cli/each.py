@@ -108,8 +108,8 @@ class EachVerb(Verb):
 
 
 def only_looks(options: Options) -> bool:
-    """Return whether ``holdfast each``, given these command-line options, runs none of the job's items. That is the
-    case for a dry run, for deleting the job, and for only printing its results or failures.
+    """Return whether these command-line options ask only to inspect or delete a batch job, rather than to run it. A
+    dry run counts as inspecting.
     """
     return options["dry_run"] or options["delete"] or (not options["cmd"] and (options["results"] or options["dead"]))
 
@@ -258,8 +258,8 @@ def command(
             "input: leave --batch out, or add --results to print each item's result separately, in input "
             "order"
         )
-    # Log errors only, because an outage of the server would otherwise log a warning for each of
-    # the job's many partitions.
+    # Hide the library's warnings. A batch job is split into many parts, each with its own lease, and a server outage
+    # would log a warning for every one.
     logging.getLogger("holdfast").setLevel(logging.ERROR)
     records = JobRecords(client, job, ttl)
     if delete:
@@ -327,10 +327,10 @@ def warn_of_parallel(cmd: tuple[str, ...]) -> None:
 def choose_printer(
     items: JobInput, workers: int, keep_order: bool, ungroup: bool, has_bar: bool
 ) -> OutputPrinter | None:
-    """Return the printer that collects and prints the output of the commands that ``holdfast each`` runs.
+    """Return an object that keeps the output of a batch job's parallel commands from getting mixed up. With
+    ``keep_order``, it also prints in input order.
 
-    ``--keep-order`` always needs a printer. Otherwise, return None for ``--ungroup`` or a single worker: the commands
-    then write directly to stdout and stderr.
+    Return None if the commands can write straight to stdout and stderr.
     """
     if not keep_order and (ungroup or workers == 1):
         return None
@@ -339,9 +339,10 @@ def choose_printer(
 
 
 def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:
-    """Delete a batch job and all its stored data, for ``holdfast each --delete``.
+    """Delete a batch job and all its stored data, for the option ``--delete``.
 
-    Raises `Misuse` if processes are still working on the job, or if a command ``cmd`` was given as well.
+    Raises `Misuse` if processes are still working on the job. It does so too if the user gave a command to run,
+    ``cmd``, since deleting runs nothing.
     """
     if cmd:
         raise Misuse("--delete deletes the job and runs nothing: leave CMD out")
@@ -356,12 +357,12 @@ def read_input(source: IO[bytes] | None, null: bool) -> tuple[JobInput, float]:
     """Start reading a batch job's items from the file ``source``, or from stdin if it is None. With ``null``, items
     are separated by NUL bytes.
 
-    Return ``(items, wait_s)``. A process without input relies on other processes to add items to the job. ``wait_s`` is
-    how many seconds it waits for them, unless the user gives ``--wait``:
+    Return the items, and the default for ``--wait``: how many seconds to wait for other
+    workers to supply items instead.
 
-    * 0 if there is input to read.
-    * Infinite if stdin is a terminal or closed.
-    * `WAIT_S` if stdin is /dev/null.
+    - 0 if this process has input of its own.
+    - Infinite if stdin is a terminal or closed.
+    - `WAIT_S` if stdin is /dev/null.
     """
     if source is not None:
         return start_reading(source, say, null=null), 0.0

@@ -102,7 +102,9 @@ def print_summary(summary: JobSummary) -> None:
 
 
 def shown(failure: dict[str, Any]) -> str:
-    """Return a line about a failed item, with its exit code and the number of tries."""
+    """Return a line that says for which input item a batch job's command failed, with which exit
+    code, and after how many tries.
+    """
     nth = f" (occurrence {failure['occurrence']})" if failure["occurrence"] > 1 else ""
     note = f": {failure['note']}" if "note" in failure else ""
     tries = count(failure["attempts"], "try", "tries")
@@ -150,7 +152,9 @@ def print_commands(commands: Iterator[list[bytes]]) -> None:
 
 
 def job_exit_code(summary: JobSummary) -> int:
-    """Return the exit code for a job: 0, 1 after a failure, or 128 + n after signal n."""
+    """Return the process exit code for the outcome of a batch job. It is 0 for success, 1 for failure, and 128 + n
+    if signal n stopped the job.
+    """
     if summary.signal:
         return 128 + summary.signal
     is_good = not summary.failed and not summary.without_output and summary.status not in ("failed", "stopped")

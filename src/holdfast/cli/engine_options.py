@@ -37,17 +37,13 @@ Options = Mapping[str, Any]
 def engine_options(
     command: Callable[..., Any], *, only_looks: Callable[[Options], bool] = lambda options: False
 ) -> Callable[..., Any]:
-    """Add the options ``--engine`` and ``--namespace`` to a click command, and connect to that
-    backend when the command runs.
+    """Decorate a click command so that it receives ``client``, a client for the lock server that the user selects with
+    ``--engine`` and ``--namespace``.
 
-    The command receives the connected client as its argument ``client``. The client is closed when the command returns.
-    The backend's URL is printed first, except with ``--quiet``.
+    The server's URL is printed first, except with ``--quiet``. The client is closed when the command returns. If the
+    user lists a key-value store's servers with ``--node``, no client is needed, and ``client`` is None.
 
-    The keyword argument ``only_looks`` is a function that takes the parsed options, and returns whether the command
-    only reads. If so, a missing SQLite file is not created.
-
-    No backend is needed if the user lists a key-value store's servers with ``--node``. The command
-    then gets ``client=None``.
+    ``only_looks(options)`` returns whether the command only reads. If so, a missing SQLite database is not created.
     """
 
     @click.option("--engine", type=URL, help=ENGINE_HELP)
@@ -61,8 +57,8 @@ def engine_options(
         from ..sync import Client
 
         url = target_or_default(engine)
-        # "machine" is the minimum scope: the locks must work between all processes of this machine. This rules out
-        # in-memory backends, whose locks work only within one process.
+        # Passing "machine" rejects in-memory backends. Their locks work only within one process, and a command's locks
+        # must be visible to other processes on the machine.
         found: Any = resolve(url, namespace, "machine")
         if not options.get("quiet"):
             name_engine(url, found.capabilities.scope)
@@ -75,10 +71,11 @@ def engine_options(
 
 
 def looking_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options ``--engine`` and ``--namespace`` to a read-only click command.
+    """Decorate a read-only click command so that it receives a client for the lock server that the user selects with
+    ``--engine`` and ``--namespace``.
 
-    Unlike `engine_options`, this does not create a missing SQLite file. The file is still created if the user passes
-    ``--probe``, because that option acquires a lock.
+    A missing SQLite database is not created. The exception is ``--probe``, which acquires a
+    test lock and so must write.
     """
     return engine_options(command, only_looks=lambda options: not options.get("probe"))
 

@@ -61,8 +61,8 @@ before the name, as in ``election:nightly``.
 def command(client: Client, name: str, kind: str, token: int | None, include_waiting: bool) -> None:
     chosen = find_claims(client, kind, name, token=token, include_waiting=include_waiting)
     if kind == "lock" and client.capabilities.weighted and not (token and chosen):
-        # Evict the holders of shared:NAME first, because they block everybody else. Commands run with --shared or
-        # --holders hold that lock. An exclusive run holds lock:NAME, but must still wait until shared:NAME is free.
+        # `holdfast run` uses two locks per name, like a read-write lock. Readers hold the "shared" one, and a writer
+        # must wait for them even after it got its own lock. So evict the readers first.
         sharing = find_claims(client, "shared", name, token=token, include_waiting=include_waiting)
         chosen = sharing + chosen if include_waiting else sharing or chosen
     if not chosen:
@@ -77,8 +77,10 @@ def command(client: Client, name: str, kind: str, token: int | None, include_wai
 
 
 def hint(name: str) -> str:
-    """Return a hint for an error message, telling the user to pass the kind of lock with ``--kind`` and not as a prefix
-    of ``name``, as in ``election:nightly``. Return '' if ``name`` has no such prefix.
+    """Return a correction to append to an error message if the user typed ``election:nightly`` instead of
+    ``nightly --kind election``.
+
+    Return '' if ``name`` has no prefix such as ``election:``.
     """
     kind, colon, rest = name.partition(":")
     return f"; for {name}, write: holdfast evict {rest} --kind {kind}" if colon and kind in KINDS else ""

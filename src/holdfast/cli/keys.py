@@ -28,9 +28,9 @@ def stdin_keys() -> Iterator[list[bytes]]:
 
 
 def placement_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Add the options ``--algorithm``, ``--points`` and ``--hash`` to a command.
+    """Add the consistent-hashing options ``--algorithm``, ``--points`` and ``--hash`` to a click command.
 
-    They override the settings in a nodes file.
+    They override the same settings in the user's file of servers.
     """
     for option in (
         click.option(

@@ -167,7 +167,10 @@ def nodes_finder(placement: Placement, replicas: int, down: frozenset[str]) -> C
 
 
 def writer(placement: Placement) -> Callable[[list[bytes], Columns], None]:
-    """Return a function that prints each key and its nodes on a line, separated by tabs."""
+    """Return a function that prints keys with the servers that they hash to, one tab-separated line per key.
+
+    ``placement``, such as a hash ring, supplies the server names.
+    """
     names = list(placement.nodes)
     fields = {name: b"\t" + text for name, text in zip(names, for_output(map(str.encode, names)), strict=True)}
     lines = {name: field + b"\n" for name, field in fields.items()}
@@ -229,10 +232,10 @@ def print_summary_json(placement: Placement, shares: Balance, keys: int, counts:
 
 
 def print_summary(placement: Placement, shares: Balance, keys: int, counts: Counter[str]) -> None:
-    """Print a table that shows which fraction of the keys each node (server) gets.
+    """Print a table of how evenly ``placement``, such as a hash ring, spreads keys over servers.
 
-    ``placement`` assigns keys to nodes, for example with a hash ring. ``shares`` has each node's actual and fair
-    fraction. ``keys`` is the total number of keys read from stdin, and ``counts`` is their number per node.
+    ``shares`` has the fraction that each server gets, and the fraction that its weight entitles it to. ``counts`` has
+    the number of keys per server, and ``keys`` is their total.
     """
     nodes, loads = placement.nodes, shares.loads
     ranked = sorted(loads, key=lambda name: -loads[name].excess) if len(loads) > SHOWN else list(loads)

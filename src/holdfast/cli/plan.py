@@ -173,10 +173,10 @@ def keys_of(step: Step) -> Iterator[bytes]:
 def print_moves(
     old: Placement, new: Placement, chunks: Iterable[tuple[int, list[tuple[bytes, Move]]]], replicas: int
 ) -> None:
-    """Print a line for each key that moves to another node when the key-to-node mapping changes from ``old`` to
-    ``new``. With several ``replicas``, print a line for each replica that moves.
+    """Print a line for each key that moves to another server when the hash ring ``old`` is replaced by ``new``. With
+    several ``replicas``, print a line for each replica that moves.
 
-    ``chunks`` yields one pair for each batch of input: the number of keys in the batch, and the moves among them.
+    The moves are computed in batches of keys. For each batch, ``chunks`` yields its size and its moves.
     """
     check_separators([*old.nodes, *new.nodes])
     out = sys.stdout.buffer

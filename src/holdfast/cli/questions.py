@@ -17,7 +17,9 @@ from .streams import is_terminal
 
 
 class AnswerType(ParamType[Any]):
-    """The click parameter type of an option whose value answers a question of ``holdfast choose``."""
+    """A click parameter type that parses and validates an option's value as the answer to ``question``,
+    one item of a questionnaire.
+    """
 
     def __init__(self, question: Question) -> None:
         self.question = question

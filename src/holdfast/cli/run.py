@@ -40,7 +40,8 @@ Exit codes: the one of CMD; {NOT_ACQUIRED} lock not acquired; {LEASE_LOST} lease
 class HoldersType(ParamType[int]):
     """The click parameter type of ``holdfast run -n``, the number of processes that may hold the lock at once.
 
-    In flock(1), ``-n`` means "do not wait", so the error for an invalid value points to ``--timeout 0``.
+    Users of flock(1) may type ``-n`` to mean "do not wait". The error message tells them to
+    use ``--timeout 0`` for that.
     """
 
     name = "integer"

@@ -54,7 +54,9 @@ def show_shares(headers: Sequence[str], rows: Sequence[Sequence[str]], bars: Seq
 
 
 def show_moves(plan: Plan) -> None:
-    """Print how much of the data moves between which nodes."""
+    """Print a bar chart of which fraction of the keys moves from each server to each other one, when
+    servers are added or removed.
+    """
     shares = plan.shares()
     shown = list(shares.items()) if len(shares) <= MOST_MOVES else list(shares.items())[: MOST_MOVES - 1]
     rows = [[printable(source), printable(target), f"{share:.2%}"] for (source, target), share in shown]

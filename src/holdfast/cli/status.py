@@ -77,13 +77,13 @@ def command(client: Client, prefix: str, everything: bool, failovers: bool, as_j
 def in_pages(
     session: Session, prefix: str, order: Callable[[Listed], Any] | None = None
 ) -> tuple[Overview, Iterator[Sequence[Snapshot]]]:
-    """Read the status of everything whose name starts with ``prefix``: locks, leader elections and groups of processes.
+    """Read the server's status for all names that start with ``prefix``. Locks may be numerous, so they
+    are read one page at a time.
 
-    There may be many locks, so they are read one page at a time. Return ``(overview, pages)``. ``overview`` has the
-    first page of locks, and everything that is not a lock. ``pages`` is an iterator that reads the remaining locks.
+    Return ``(overview, pages)``. ``overview`` has the first page of locks, and all other objects, such as elections.
+    The iterator ``pages`` reads the remaining locks.
 
-    ``order`` is the key by which all locks are sorted before they are split into pages. By default, those with
-    the most waiters come first.
+    ``order`` is the sort key for the locks. By default, those with the most waiters come first.
     """
     found = drive(find(session, prefix))
     locks = found.locks if order is None else sorted(found.locks, key=order)
@@ -126,8 +126,8 @@ def print_overview(view: Overview, pages: Iterable[Sequence[Snapshot]], rows: in
 
 
 def print_failovers(view: Overview, prefix: str) -> None:
-    """Print the recorded failovers, in which an election got a new leader or partitions got new owners. Each is printed
-    as a timeline of events, such as when the old leader resigned.
+    """Print a timeline for each failover in the status snapshot ``view``. In a failover, one process takes over
+    another's leadership or its share of the work.
     """
     from .status_output import story
 

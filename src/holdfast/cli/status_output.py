@@ -51,9 +51,9 @@ how to filter locks by name.
 
 
 class StatusTables:
-    """Formats the status of locks, elections, groups and partitions as tables for a terminal.
+    """Formats a lock server's status as tables for a terminal: who holds each lock, who leads each election, and so on.
 
-    ``width`` is the width of the terminal in characters. Each table has at most ``rows`` rows, or all rows for None.
+    ``width`` is the terminal's width in characters. ``rows`` limits the rows of each table; None means no limit.
     """
 
     def __init__(self, width: int, rows: int | None = ROWS) -> None:
@@ -106,10 +106,9 @@ class StatusTables:
         yield from _more(rest, "member")
 
     def partitions(self, sets: Sequence[PartitionsStatus]) -> Iterator[RenderableType]:
-        """Yield a table for each item of ``sets``. An item is a set of partitions: numbered parts of some work
-        that several processes share.
+        """Yield a table for each task in ``sets`` that worker processes have divided among themselves.
 
-        The table shows how many partitions each process owns, and how many it should own.
+        Each row shows how many parts (partitions) of the task one worker owns, and how many it should own.
         """
         for one in sets:
             yield Text(printable(one.name) + ": " + state_of(one))
@@ -218,19 +217,18 @@ def _more(rest: int, what: str) -> Iterator[RenderableType]:
 
 
 def lease(member: MemberStatus) -> str:
-    """Return the time left on a process's lease as text, such as ``12 s left``. If the renewal is overdue, the text is
-    like ``3 s left: suspect``.
+    """Format the time until the lease of the process ``member`` expires, such as ``12 s left``.
 
-    ``member`` is a member of a group, or a candidate in an election.
+    If the process is late in renewing its lease, it may have failed. The text is then like ``3 s left: suspect``.
     """
     return f"{span(member.claim.remaining_s)} left{'' if member.health == ALIVE else ': ' + member.health}"
 
 
 def health(member: MemberStatus) -> str:
-    """Return the health of a member as text.
+    """Return a text that says whether the process ``member`` seems alive.
 
-    This is ``alive``, or, if a renewal of the member's lease is overdue, ``suspect`` and the time that the lease has
-    left.
+    The text is ``alive`` if the process renews its lease on time. Otherwise it is like
+    ``suspect: 3 s of its lease left``.
     """
     if member.health == ALIVE:
         return ALIVE
@@ -238,9 +236,8 @@ def health(member: MemberStatus) -> str:
 
 
 def state(portion: MemberPartitions) -> str:
-    """Return the health of a worker process as text for the status table, such as ``alive`` or ``leaving``.
-
-    ``portion`` describes the worker's portion of a shared workload: who the worker is, and how many partitions it owns.
+    """Return a label for the state of a worker process, such as ``alive`` or ``leaving``. ``portion`` is
+    that worker's status record.
     """
     if portion.member is not None:
         return health(portion.member)
@@ -250,9 +247,8 @@ def state(portion: MemberPartitions) -> str:
 
 
 def state_of(one: PartitionsStatus) -> str:
-    """Summarize who owns the partitions of a shared workload, in a line such as ``62 of 64 owned, 2 without an owner``.
-
-    The argument ``one`` is the status of that workload.
+    """Summarize how many parts (partitions) of a task are owned by a worker, in a line such as
+    ``62 of 64 owned, 2 without an owner``.
     """
     owned = sum(1 for place in one.places if place.owner)
     parts = [f"all of {one.count:,} owned" if owned == one.count else f"{owned:,} of {one.count:,} owned"]
@@ -264,11 +260,10 @@ def state_of(one: PartitionsStatus) -> str:
 
 
 def _unsettled(one: PartitionsStatus) -> Iterator[str]:
-    """Yield status lines about partitions that have no owner, are changing owner, or were refused by a worker. An
-    example is ``2 partitions without an owner``.
+    """Yield lines such as ``2 partitions without an owner``, for a task whose parts (partitions)
+    are divided among workers.
 
-    Partitions are numbered parts of some work that several workers share. The argument ``one`` has the status
-    of all parts of that work.
+    The lines cover parts that have no owner, are moving to another worker, or were declined by a worker.
     """
     for partition, names in one.declined.items():
         yield f"partition {partition} was declined by {printable(', '.join(names))}"
@@ -283,7 +278,9 @@ def _unsettled(one: PartitionsStatus) -> Iterator[str]:
 
 
 def _places(places: Sequence[PartitionStatus]) -> Table:
-    """Return a table that shows, for each partition, which process owns it now and which one should own it."""
+    """Return a table with a row for each part (partition) of a task that workers share. A row names the current owner,
+    and the next one if the part is due to move.
+    """
     has_loads = any(place.load is not None for place in places)
     table = plain_table("partition", "who", "should own", "token", *(["load"] if has_loads else []))
     for place in places:
@@ -322,8 +319,8 @@ def waits(lock: Snapshot) -> str:
 
 
 def story(failover: Failover) -> Iterator[str]:
-    """Yield the lines that describe one failover of a leader or partition owner: its reason,
-    and the time of each step.
+    """Yield lines that tell how one process took over from another in ``failover``: the reason, and a timeline of
+    events such as "resigned".
     """
     change = failover.change
     yield f"{printable(failover.address)}: {printable(change.what)}"

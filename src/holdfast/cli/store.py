@@ -218,14 +218,14 @@ def wait(client: Client | None, name: str, map: StoreMap | None, timeout: float 
 @static_nodes
 @engine_options
 def set_url(client: Client | None, name: str, map: StoreMap | None, urls: tuple[tuple[str, str], ...]) -> None:
-    """Change the URLs of a store's nodes after their servers got a new address, DNS name or password.
+    """Change the URLs of a key-value store's nodes after their servers got a new address, DNS name or password.
 
     Give each change as NODE=URL, where NODE is a name that `holdfast store status` shows. The nodes keep their
     data, and running programs switch to the new URLs. To keep passwords out of the process list, write
     file:PATH in place of a URL.
 
-    If the node URLs are hard-coded in your program, also pass all the old URLs with --node. The command then checks the
-    new servers, and prints the updated list for you to put into your program.
+    Hard-coded URLs in your program cannot be changed for you. In that case, also list all the old URLs with --node.
+    This command then checks the new servers, and prints an updated list to paste into your code.
     """
     if len(dict(urls)) < len(urls):
         raise Misuse("a node is given twice in the NODE=URL arguments: name each node once, with its new URL")

@@ -60,7 +60,9 @@ def _with_store(command: Callable[..., Any], *, creates: bool = False) -> Callab
 
 
 def _check_exists(map: StoreMap) -> None:
-    """Raise `Misuse` if no node knows the store, so that a mistyped name does not yield an empty export."""
+    """Raise `Misuse` if none of the servers in ``map`` has a key-value store named ``map.name``. Without this check, a
+    mistyped name would look like an empty store.
+    """
     nodes = StoreAdmin(None, map.name, map=map).status(passive=True).nodes
     if all(node.state == UNMARKED for node in nodes):
         raise Misuse(
@@ -73,7 +75,7 @@ def _check_exists(map: StoreMap) -> None:
 def _opened(client: Client | None, name: str, map: StoreMap | None) -> Generator[ShardedStore]:
     """Open the key-value store ``name`` for the duration of a ``with`` block.
 
-    ``map`` lists the store's nodes. If it is None, the list is loaded from the engine of ``client``.
+    ``map`` lists the store's servers. If it is None, ``client`` fetches that list from its lock server.
     """
     if map is None:
         assert client is not None
@@ -111,7 +113,7 @@ def keys(store: ShardedStore, prefix: str, as_json: bool) -> None:
 @click.argument("prefix", default="")
 @_with_store
 def count(store: ShardedStore, prefix: str) -> None:
-    """Count the keys that begin with PREFIX in a store."""
+    """Count the keys in a key-value store. With the argument PREFIX, count only the keys that begin with it."""
     click.echo(store.count(prefix))
 
 

@@ -50,7 +50,7 @@ class NodeType(ParamType[tuple[str, Server]]):
 
 
 def nodes_in_file(path: str) -> Nodes:
-    """Read a store's nodes from a file that lists them by URL. Raises `Misuse` if the file is invalid."""
+    """Read the server URLs of a key-value store from the file ``path``. Raises `Misuse` if the file is invalid."""
     found = describe(path)
     if found.options:
         raise Misuse(
@@ -218,9 +218,10 @@ def store_options(command: Callable[..., Any], texts: tuple[str, str, str, str] 
 
 
 def static_nodes(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Decorate a click command with options for listing a store's nodes directly on the command line.
+    """Decorate a click command with options such as ``--node``, with which the user lists the
+    servers of a key-value store.
 
-    The command receives these nodes as a `StoreMap` in its argument ``map``, which is None if the user lists no nodes.
+    The command receives the list in its argument ``map``, which is None if the user lists no servers.
     """
 
     @functools.wraps(command)

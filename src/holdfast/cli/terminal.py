@@ -18,11 +18,13 @@ from .streams import is_terminal
 
 
 class TerminalControl:
-    """The state of a full-screen terminal view that key presses and signals change: quit, suspend or resize.
+    """Turns key presses and signals into flags for the main loop of a full-screen terminal program.
 
-    ``exit_code`` is None until the user presses q or a signal ends the program. ``is_suspended`` is true after
-    Ctrl-Z, until `suspend` is called. ``is_resized`` is true after the window was resized. ``wake`` is called
-    whenever one of these attributes changes.
+    - ``exit_code`` is set when the user presses q or a signal ends the program.
+    - ``is_suspended`` is set by Ctrl-Z. The main loop should then call `suspend`, which clears it.
+    - ``is_resized`` is set when the window is resized.
+
+    ``wake`` is called each time, to alert the main loop.
     """
 
     def __init__(self, wake: Callable[[], object]) -> None:

@@ -35,13 +35,13 @@ extend these lists: the user's program may have options with the same names.
 
 
 class Verb(click.Command):
-    """A subcommand of ``holdfast``, such as ``holdfast run``, that checks its arguments more strictly than click does.
+    """A subcommand of ``holdfast`` that checks its arguments more strictly than click does.
 
-    It rejects conflicting values for an option that takes one value.
+    It rejects an option that is given twice with different values.
 
-    It also catches ambiguous options. In ``holdfast run NAME ./backup --ttl 5``, no ``--`` marks where the user's
-    command starts, so ``--ttl`` could be meant for either program. Options listed in `OPTIONS_ALLOWED_AFTER_CMD` go to
-    holdfast, with a printed notice. Any other option in that position is an error.
+    It also rejects options that could belong to either of two programs. For example, in
+    ``holdfast run NAME ./backup --ttl 5``, is ``--ttl`` for holdfast or for ``./backup``? Only the options in
+    `OPTIONS_ALLOWED_AFTER_CMD` are accepted there; they go to holdfast, with a notice.
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -96,9 +96,11 @@ class Verb(click.Command):
         return rest, {option: values[str(number)] for number, option in enumerate(options) if str(number) in values}
 
     def _unmarked_cmd(self, ctx: click.Context, args: Sequence[str]) -> list[str]:
-        """Return the words in ``args`` that make up CMD, the user's command to run, if they are not preceded by ``--``.
+        """Return the user's command from ``args``, so that it can be checked for options meant for holdfast. For
+        ``NAME ./backup -v``, return ``["./backup", "-v"]``.
 
-        Return an empty list if they are, or if this subcommand takes no CMD.
+        Return an empty list if there is nothing to check: ``--`` sets the command apart, or this
+        subcommand runs no command.
         """
         arguments = [param for param in self.params if isinstance(param, click.Argument)]
         if not arguments or arguments[-1].type is not CMD:

@@ -69,8 +69,8 @@ def line(event: StatusEvent) -> str:
 
 
 def show(follower: StatusFollower) -> None:
-    """Show the live status of the engine in the terminal until the user presses q or a signal such as SIGTERM
-    arrives. Then exit the program.
+    """Show the live status of locks and elections in the terminal. Exit the program when the user presses q, or
+    on a signal such as SIGTERM.
     """
     from rich.console import Console
     from rich.live import Live
@@ -86,9 +86,8 @@ def show(follower: StatusFollower) -> None:
                 while control.exit_code is None and not control.is_suspended:
                     if control.is_resized:
                         control.is_resized = False
-                        # After a terminal resize, redraw without reading the status. The wait() call below discards all
-                        # pending notifications, so it may have dropped a status change. Post one again, so that the
-                        # next iteration reads the status.
+                        # Redraw at once, without fetching the status. The status may have changed at the same moment as
+                        # the window size, so post CHANGED to make the next iteration fetch it.
                         follower.mailbox.post(Signal(CHANGED))
                     else:
                         events.extend(drive(follower.look()))
@@ -129,8 +128,8 @@ def screen(follower: StatusFollower, events: list[StatusEvent], width: int, heig
 
 
 def heading(follower: StatusFollower) -> Any:
-    """Return the top line of `holdfast watch`: when the status was read and, in an outage, how long the
-    engine has been unreachable.
+    """Return the top line of the live display of locks. It says when the display was last updated and, in an outage,
+    how long the server has been unreachable.
     """
     from rich.text import Text
 

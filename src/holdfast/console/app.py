@@ -111,7 +111,8 @@ class Console:
         self._stores.close()
         self._hub.close()
 
-    # The next two HTTP handlers only serve to display the status; they change nothing on the engine.
+    # The next two HTTP handlers are read-only: they help the browser display locks, and change
+    # nothing on the lock server.
 
     async def events(self, request: Request) -> Response:
         """Stream the status of locks, and every later change, to the console's web page as server-sent events."""
@@ -243,6 +244,6 @@ async def _engine_error(request: Request, error: Exception) -> Response:
 
 
 async def _http_error(request: Request, error: Exception) -> Response:
-    """Return the response for a request that the console refuses, with the reason as JSON."""
+    """Turn the `HTTPException` ``error`` into an HTTP response, with its status code and its reason as JSON."""
     assert isinstance(error, HTTPException)
     return JSONResponse({"error": error.detail}, error.status_code)

@@ -81,21 +81,22 @@ class StatusCollector:
         self.follower = StatusFollower(session, see=self._gather)
         self._session, self._runtime, self._engine = session, session.runtime, session.engine
         self._publish, self._probe = publish, probe
-        # Everything that the server last listed: locks, elections, groups and partitions. The
-        # keys look like "lock:invoice".
+        # Maps a name such as "lock:invoice" or "election:nightly" to its description, for everything that
+        # exists on the lock server.
         self._turnstiles: dict[str, Turnstile] = {}
         self._parts: dict[str, Snapshot] = {}
         self._seen_at: dict[str, float] = {}
-        # Maps the address of a queue to its numbers of holders and of waiting clients.
+        # Maps a lock's name, such as "lock:invoice", to its number of holders and its number of waiters.
         self._queues: dict[str, tuple[int, int]] = {}
         self._to_read: deque[Turnstile] = deque()
         self._listed = False
         self._complete = False
         self._took_s: dict[str, deque[float]] = {}  # maps a kind of request to the durations of the last such requests
-        # How many requests were sent the last time that elections, groups and partitions were polled.
+        # The number of requests that the last call of `_gather` sent. It is used to estimate how much load our
+        # polling puts on the server.
         self._requests = 0
-        # Each kind of status data is refreshed on its own schedule. These are the times at
-        # which the next reads are due.
+        # These timestamps say when each kind of poll may next run. For example, `_list_at` is when to
+        # fetch the list of locks again.
         self._fleet_at = self._signalled_at = self._view_at = self._list_at = self._rest_at = 0.0
 
     async def round(self) -> None:
@@ -140,17 +141,19 @@ class StatusCollector:
                 self._view_at = 0.0
             signal = await self._runtime.wait_signal(mailbox, self._runtime.now())
 
-    # The following methods read the status of elections, groups and partitions.
+    # The following methods poll how processes cooperate: who leads, who is alive, and who owns which part of the work.
 
     async def _read_fleet(self) -> None:
-        """Read the status of all elections, groups and partitions (the "fleet"), and publish it to the web
-        console with any new events.
+        """Poll the server for who leads each election, who is in each group of processes, and who owns which work.
+
+        Send the result to the browsers that show the status page, along with what has changed since the last poll.
         """
         began, first = self._runtime.now(), self.follower.view is None
         try:
             events = await self.follower.look()
         except HoldfastError as wrong:
-            # This happens, for example, if another version of holdfast wrote the stored status data.
+            # The poll can fail, for example, on data that another version of holdfast wrote.
+            # Report the error like an outage.
             self.follower.trouble = str(wrong)
             self.follower.out_since = self.follower.out_since or self._runtime.wall()
             events = []
@@ -158,8 +161,8 @@ class StatusCollector:
         self._fleet_at = began + max(EVERY_S, rest_s)
         self._signalled_at = began + max(SIGNALLED_S, rest_s)
         if any(event.kind == "back" for event in events):
-            # The engine is reachable again after an outage. Any lock may have changed meanwhile, so
-            # start over and read them all.
+            # The server is back after an outage. Any lock may have changed meanwhile, so read them all again to
+            # bring the display up to date.
             self._to_read.clear()
             self._complete, self._list_at = False, 0.0
         out_since = self.follower.out_since
@@ -170,13 +173,13 @@ class StatusCollector:
             self._publish_fleet(self.follower.view)
 
     async def _gather(self, lengths: LeaseLengths, patience_s: float) -> Overview:
-        """Read and return the status of all elections, groups and partitions for the web console.
+        """Fetch and return who leads each election, who is in each group of processes, and who
+        owns each part of their work.
 
-        The first call reads every partition. Later calls reread only those that are changing owner, and reuse the last
-        known status of the others.
+        After the first call, only parts that are changing owner are fetched again.
 
-        Servers report only how much time a lease has left. ``lengths`` estimates each lease's full TTL from that, to
-        help spot overdue renewals. ``patience_s`` is the request timeout in seconds.
+        ``lengths`` keeps estimates of the leases' TTLs, for spotting overdue renewals. ``patience_s`` is the
+        request timeout in seconds.
         """
         began = self._runtime.now()
         await self._session.call(self._engine.ping(), began + patience_s)
@@ -199,20 +202,17 @@ class StatusCollector:
         return replace(view, locks=(), announcing=announcing, read_at=self._runtime.now())
 
     def _moving(self, sets: Iterable[PartitionsStatus]) -> list[Turnstile]:
-        """Return the locks that the web console should poll to find out who now owns certain partitions of shared work.
+        """Return the locks to poll in order to follow work that is moving between workers.
 
-        Each partition has a lock, which its owner holds. Only partitions that have no owner, or are changing owner, are
-        chosen. ``sets`` has the last known status of each set of partitions.
-
-        At most `BATCH` locks are returned, starting with those that were polled longest ago.
+        Each task in ``sets`` is split into parts, and a worker owns a part by holding its lock. Return at most `BATCH`
+        locks, least recently polled first.
         """
         moving = [partition_turnstile(one.name, number) for one in sets for number in unsettled(one)]
         return heapq.nsmallest(BATCH, moving, key=lambda one: self._seen_at.get(one.address, 0.0))
 
     def _publish_fleet(self, view: Overview) -> None:
-        """Send the status of elections, process groups and work partitions to all browsers that show the web console.
-
-        The status comes from the snapshot ``view``. The locks in that snapshot are not sent.
+        """Send the status snapshot ``view``, such as who leads each election, to all connected browsers. Locks are left
+        out, because they are sent separately.
         """
         fleet = document(view, everything=True)
         del fleet["locks"]
@@ -238,8 +238,8 @@ class StatusCollector:
             await self._session.release(claim_state)
         return self._runtime.now() - began
 
-    # The following methods poll the status of locks and partitions. Partitions that are being handed to a new
-    # owner are polled separately.
+    # The following methods poll who holds each lock. That includes the internal locks by which workers
+    # own their parts of a task.
 
     async def _list(self) -> None:
         """Refresh the web console's list of the locks, elections and groups that exist on the backend.
@@ -269,10 +269,9 @@ class StatusCollector:
             self._fleet_at = self._signalled_at
 
     async def _pages(self) -> dict[str, Turnstile]:
-        """Fetch the backend's list of all locks, elections, groups and partitions, one page after another.
+        """Fetch the list of all locks, elections and similar objects from the server, one page after another.
 
-        Return a dictionary that maps a name such as ``lock:invoice`` to the `Turnstile` object that
-        identifies it in requests.
+        Return their descriptions, keyed by names such as ``lock:invoice``.
         """
         found: dict[str, Turnstile] = {}
         page = await self._session.call(self._engine.page(""))
@@ -283,16 +282,16 @@ class StatusCollector:
             page = await self._session.call(self._engine.page("", page.next))
 
     async def _read_view(self) -> None:
-        """Refresh the status of the locks that are currently visible on the console's open browser pages."""
+        """Refresh the status of the locks that some user currently has on screen in a browser."""
         began = self._runtime.now()
         some = [self._turnstiles.get(one) or turnstile_at(one) for one in self.in_view[:BATCH]]
         await self._read(some)
         self._view_at = began + max(EVERY_S, self._add_cost("look", len(some), began) / PART_SHARE)
 
     async def _read_next(self) -> None:
-        """Read the status of the next batch of locks and partitions that are waiting to be polled for the web console.
+        """Refresh the status of the next batch of locks, as part of a slow sweep through all locks on the server.
 
-        Locks that a browser currently displays are polled separately.
+        Locks that a user has on screen are also refreshed separately, and more often.
         """
         began = self._runtime.now()
         some = [self._to_read.popleft() for _ in range(min(BATCH, len(self._to_read)))]
@@ -304,13 +303,11 @@ class StatusCollector:
             self._rest_at = self._runtime.now() + cost_s / BUSY_SHARE
 
     async def _read(self, turnstiles: Sequence[Turnstile], give_up_at: float | None = None) -> None:
-        """Read who holds and who waits for each lock in ``turnstiles``, and send the results to the browsers
-        that show the web console.
+        """Read who holds and who waits for each lock in ``turnstiles``, and send the results to the connected browsers.
 
-        holdfast also uses locks internally, to record who owns each partition of some shared work. The results for
-        those locks are cached, but not sent.
+        The results for holdfast's internal "partition" locks are only cached; `_gather` reports on them later.
 
-        Raises `Unavailable` if the backend has not answered by the time ``give_up_at``.
+        Raises `Unavailable` if the server has not answered by the time ``give_up_at``.
         """
         until = self._runtime.now() + self._session.patience_s if give_up_at is None else give_up_at
         snapshots = await self._session.call_many([self._engine.look(one) for one in turnstiles], until)
@@ -338,50 +335,48 @@ class StatusCollector:
                 known.pop(address, None)
 
     def _add_cost(self, kind: str, count: int, began: float) -> float:
-        """Record the duration of a batch of ``count`` requests that has just finished. Return how many seconds the
-        server probably spent on it.
+        """Estimate how many seconds of server time a finished batch of requests has cost, so
+        that polling can be throttled.
 
-        ``began`` is when the batch was sent. ``kind`` is the type of its requests, such as "list".
-
-        The estimate is ``count`` times the shortest recent time per request of that type. Longer times include delays
-        that are not work for the server.
+        The batch had ``count`` requests, and was sent at the time ``began``. Its duration is saved for later estimates
+        of the same ``kind`` of request, such as "list".
         """
         now = self._runtime.now()
         took_s = self._took_s.setdefault(kind, deque(maxlen=REMEMBERED))
         took_s.append((now - began) / max(1, count))
-        # The fastest recent request is the best estimate of the server time that one request costs. Slower ones also
-        # include delays, such as this machine being busy.
+        # Estimate the server time from the fastest recent request, since slower ones include delays on our side. Until
+        # there are enough timings, assume at most `USUAL_S` per request.
         cost_s = min(*took_s, USUAL_S if len(took_s) < ENOUGH else NEVER_S) * count
         if self._complete:
-            # To limit the load on the server, postpone polling the locks that no user of the web console is looking at.
-            # The more the last requests cost, the longer the delay.
+            # Keep our polling within the fraction `SHARE` of the server's time. The more server time these requests
+            # took, the longer the next background poll must wait.
             self._rest_at = max(self._rest_at, began) + cost_s / SHARE
         return cost_s
 
 
 def turnstile_at(address: str) -> Turnstile:
-    """Turn an address such as ``lock:invoice`` into a `Turnstile`, the object that identifies a lock
-    in requests to the server.
+    """Parse a lock's ``address``, such as ``lock:invoice``, into the description of that lock
+    that server requests need.
 
-    Use the result only to read the lock's status. An address does not say how many holders the lock allows, so 1 is
-    filled in as a placeholder.
+    Use the result only to read the lock's status. It always says that the lock allows one holder, because the address
+    does not give the real number.
     """
     kind, _, name = address.partition(":")
     return Turnstile(kind, name, 1)
 
 
 def is_lock(turnstile: Turnstile) -> bool:
-    """Return whether ``turnstile`` is the queue of a lock of any kind, rather than of an
-    election, a group or partitions.
+    """Return whether ``turnstile``, a queue of clients on the server, belongs to a lock. Elections and other
+    features use such queues too.
     """
     return turnstile.kind not in (*FLEET, PART)
 
 
 def unsettled(one: PartitionsStatus) -> list[int]:
-    """Return the numbers of the partitions that are still changing hands.
+    """Return which numbered parts (partitions) of a task are still moving between workers.
+    ``one`` is the task's status.
 
-    Such a partition has no owner, is being handed over, is owned by a process that has left, or is assigned to a
-    process other than its current owner.
+    A part also counts as moving if it has no owner, or if its owner has left.
     """
     gone = {portion.name for portion in one.portions if portion.member is None}
     return [

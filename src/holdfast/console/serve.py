@@ -74,7 +74,8 @@ def listen(where: str, settings: ConsoleSettings) -> ListeningSocket:
 
 def serve(client: Client, listening: ListeningSocket) -> None:
     """Run the server of the console until a signal ends it."""
-    # A thread that parses a long reply would delay all requests, so let threads take turns more often.
+    # Let Python switch threads more often. Otherwise, a thread that parses a large reply from the lock server
+    # would delay all HTTP requests.
     sys.setswitchinterval(0.001)
     server_of(client, listening.settings).run(sockets=[listening.socket])
 
@@ -125,7 +126,7 @@ def _is_loopback(host: str) -> bool:
 
 
 def _open(host: str, port: int | None) -> socket.socket:
-    """Open a socket on a port. Without a port, use 8642, or any free port if that is taken."""
+    """Open the listening socket of the web server. If ``port`` is None, try port 8642 first, and then any free port."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     if port is None:
         with contextlib.suppress(OSError):

@@ -28,12 +28,14 @@ class StoreOverview:
         self._closed = threading.Event()
 
     def start(self, active: threading.Event) -> None:
-        """Start the background thread. It pauses while the event ``active`` is not set."""
+        """Start a thread that polls the status of the key-value stores. It pauses while the
+        event ``active`` is not set.
+        """
         if self._names:
             threading.Thread(target=self._follow, args=(active,), name="holdfast-console-stores", daemon=True).start()
 
     def close(self) -> None:
-        """Stop the background thread."""
+        """Stop the thread that polls the status of the key-value stores."""
         self._closed.set()
 
     def plan(self, name: str, node: str) -> PlannedChange:
@@ -48,10 +50,13 @@ class StoreOverview:
         return StoreAdmin(self._client, name).plan(drain=[node])
 
     def drain(self, name: str, node: str, epoch: int) -> None:
-        """Start moving all data off the server ``node`` of the store ``name``, in the background.
+        """Start moving all data off one server of a key-value store, in the background. ``name`` is the store,
+        and ``node`` is the server.
 
-        ``epoch`` is the version of the store's server list that the user saw when asking for the move. Raises `Misuse`
-        if the list has changed since. If the move is interrupted, `holdfast store apply` can continue it.
+        ``epoch`` is the version of the store's server list that the user last saw. Raises `Misuse` if
+        the list has changed since.
+
+        If the move is interrupted, `holdfast store apply` can continue it.
         """
         planned = self.plan(name, node)
         if planned.before.epoch != epoch or planned.before.moving:

@@ -127,8 +127,8 @@ class UpdateHub:
         self.active.set()
 
     def _leave(self) -> None:
-        """Schedule the polling of lock status to pause in `LINGER_S` seconds, because no browser has the web console
-        open. Opening the console before then cancels the pause.
+        """Stop polling the lock server after `LINGER_S` seconds, because the last browser has disconnected. If a
+        browser connects before then, polling continues.
         """
         if not self._closed:
             self._pause = self._loop.call_later(LINGER_S, self.active.clear)
@@ -156,10 +156,10 @@ class UpdateHub:
             self._locks.pop(address, None)
 
     def _send(self, change: Callable[[], None], text: str) -> None:
-        """Send the event ``text`` to all browser pages that have the web console open.
+        """Send the server-sent event ``text`` to all connected browsers.
 
-        Before sending, call ``change``, which applies the event to the cached status. A page that connects
-        later starts from that status.
+        This method first runs ``change``, which applies the same event to the cached status of locks. Browsers that
+        connect later start from that cache.
         """
         # There must be no `await` between change() and the loop below, or a browser page that connects in
         # between could miss the event.
@@ -172,7 +172,9 @@ class UpdateHub:
                 del self.pages[name]
 
     def _collect(self) -> None:
-        """Read and publish the engine's status repeatedly, while pages of the console are open."""
+        """Poll the status of locks in a loop, and send it to the connected browsers. Pause
+        while no browser is connected.
+        """
         collector = self._collector = StatusCollector(self._client.session, self.publish, probe=self._probe)
         while not self._closed:
             drive(collector.round())

@@ -16,9 +16,8 @@ from .session import Session, lost_message
 
 
 class CellOpening:
-    """A handle through which the holder of a lock writes to a cell, a stored value that the lock protects.
-
-    The handle remembers the cell's last known value and version.
+    """A lock holder's handle for writing to a value that is stored on the server. It remembers the
+    last known value and version.
     """
 
     __slots__ = ("cell", "fence", "max_value_bytes", "pending", "unknown", "value", "version")
@@ -46,10 +45,9 @@ def check_cell(engine: Capabilities, name: str) -> str:
 
 
 def entry(key: str, value: bytes, create: bool) -> Change:
-    """Return a `Change` that stores ``value`` under ``key``. Pass it to `put` to apply it to a cell, which is a small
-    lock-protected dict on the server.
+    """Return a `Change` that means "store ``value`` under ``key``". Nothing is sent to the server yet.
 
-    If ``create`` is true, the value is stored only if the key does not exist yet.
+    If ``create`` is true, the change applies only if the key does not exist.
     """
     # Raises `Misuse` if `value` is None.
     if value is None:  # pyright: ignore[reportUnnecessaryComparison]
@@ -58,13 +56,13 @@ def entry(key: str, value: bytes, create: bool) -> Change:
 
 
 async def open_cell(session: Session, cell: str, claim_state: ClaimState, give_up_at: float = NEVER_S) -> CellOpening:
-    """Get write access to ``cell``, a lock-protected value, and read it. Earlier holders of the lock
-    can no longer write to it.
+    """Read the stored value named ``cell``, and return a handle for writing to it.
 
-    ``claim_state`` tracks the caller's lease on that lock.
+    Only the holder of the value's lock may write, and ``claim_state`` is the caller's lease on that lock. From now on,
+    the server refuses writes from earlier holders.
 
-    Raises `StaleToken` if a later holder already has write access, and `LeaseLost` if the caller's lease has ended.
-    Raises `Misuse` if the lease is not exclusive, or if a different lock protects the value.
+    Raises `StaleToken` if a later holder already has write access, and `LeaseLost` if the lease has ended. Raises
+    `Misuse` if the lease is not exclusive, or is for the wrong lock.
     """
     if claim_state.claim.weight < claim_state.turnstile.capacity:
         raise Misuse(
@@ -94,17 +92,15 @@ async def put(
     changes: Sequence[Change],
     give_up_at: float = NEVER_S,
 ) -> tuple[bool, ...]:
-    """Write atomically to a cell. A cell is a lock-protected record with one main value and a dict of entries.
+    """Atomically update a record on the server, through the write handle ``opening``.
 
-    ``opening`` is the write handle that `open_cell` returned. ``value`` replaces the main value, unless it is None.
-    ``changes`` set or delete entries. Retries stop at the time ``give_up_at``.
+    ``value`` replaces the record's main value, unless it is None. ``changes`` set or delete its key-value entries.
+    Return one bool per change: True if it had an effect.
 
-    Return one bool per change, which says whether it had an effect. For example, deleting a missing entry gives False.
+    Raises `StaleToken` if another client has taken over write access.
 
-    Raises `StaleToken` if another client has taken over the cell, and `Unavailable` if nothing was written.
-
-    Raises `OutcomeUnknown` if the write may or may not have happened. The next call then completes that write before
-    starting its own. This keeps the writes in order.
+    Retries stop at the time ``give_up_at``. The error is then `Unavailable` if the write certainly did not happen, and
+    `OutcomeUnknown` if it may have. To keep writes in order, the next call resends such an uncertain write first.
     """
     for data in (value, *(change.value for change in changes)):
         if data is not None and not isinstance(data, bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
@@ -129,10 +125,8 @@ async def _settle(
     value: bytes | None,
     give_up_at: float = NEVER_S,
 ) -> CellReply:
-    """Send ``request``, which writes ``value`` to a lock-protected record, and return the server's reply.
-
-    ``opening`` is the write handle that the client got by opening the record. On success, it is updated with
-    the new value and version.
+    """Send the write ``request`` to the server, and return the reply. On success, cache the written ``value`` and its
+    version in ``opening``, the writer's handle.
 
     Retries stop at the time ``give_up_at``. Raises `StaleToken` if the server refuses the write.
     """
@@ -166,25 +160,22 @@ async def _settle(
 async def read(
     session: Session, cell: str, keys: Sequence[str] | None, with_value: bool = True, give_up_at: float = NEVER_S
 ) -> CellSnapshot:
-    """Read the record named ``cell`` through the client's ``session``. Such a record has one main
-    value and a dict of entries.
+    """Read a record from the server. ``cell`` is its name. This needs no lock, and does not disturb writers.
 
-    ``keys`` selects the entries to read, and None selects all. The main value is read only if ``with_value`` is true.
+    A record has one main value, which is read if ``with_value`` is true. It also has key-value entries: ``keys``
+    selects some, and None selects all.
+
     Retries stop at the time ``give_up_at``.
-
-    Reading needs no lock, and does not disturb the record's writer.
     """
     return await session.call(session.engine.read(cell, keys, with_value), give_up_at)
 
 
 async def read_own(session: Session, opening: CellOpening, keys: Sequence[str] | None) -> CellSnapshot:
-    """Read entries from a cell, a lock-protected record of key-value entries, and check that this
-    client can still write to it.
+    """Read the key-value entries of a record that this client is writing to. ``keys`` selects the
+    entries, and None selects all.
 
-    ``opening`` is the client's write handle, as returned by `open_cell`. ``keys`` selects the entries to
-    read, and None selects all.
-
-    Raises `StaleToken` if a later call of `open_cell` has made the handle invalid.
+    ``opening`` is the client's handle for the record. Raises `StaleToken` if another writer has taken over the record
+    since the handle was created.
     """
     if opening.pending is not None:
         await _settle(session, opening, *opening.pending)

@@ -15,7 +15,9 @@ KEPT = 20
 
 
 class ChangeStep(NamedTuple):
-    """One step of a failover, such as "resigned", with its time in seconds since 1970."""
+    """One event in the timeline of a failover, such as the old leader resigning. ``at`` is its
+    time in seconds since 1970.
+    """
 
     what: str
     at: float
@@ -39,8 +41,8 @@ class FailoverChange(NamedTuple):
 
 
 def dump(changes: Sequence[FailoverChange]) -> list[Any]:
-    """Convert the last 20 items of ``changes`` to nested lists that can be stored as JSON. Each item is a change of an
-    election's leader, or of the owners of partitions.
+    """Convert ``changes``, a history of failovers, to nested lists that can be stored as JSON. The history is
+    capped at the latest 20 entries.
     """
     return [
         [one.what, one.why, one.by, [[step.what, round(step.at, 3)] for step in one.steps]] for one in changes[-KEPT:]
@@ -48,7 +50,5 @@ def dump(changes: Sequence[FailoverChange]) -> list[Any]:
 
 
 def load(data: Sequence[Any]) -> list[FailoverChange]:
-    """Decode a history of failovers (changes of a leader or of partition owners) from its
-    JSON form, a list of lists.
-    """
+    """Decode a history of failovers, such as changes of an election's leader, from its JSON form, a list of lists."""
     return [FailoverChange(what, why, by, tuple(ChangeStep(*step) for step in steps)) for what, why, by, steps in data]

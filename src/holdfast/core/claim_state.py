@@ -35,10 +35,10 @@ UnderWay = Literal["", "renewal", "release"]
 
 
 class ClaimObserver(Protocol):
-    """Callbacks through which a client informs and consults the code that uses one of its leases.
+    """Callbacks for events on a lease that this client holds.
 
-    The client calls `on_wanted` when others want the lock, and `on_ended` when the lease ends. It calls `may_release`
-    to ask for permission to release the lock.
+    `on_wanted` reports that others are waiting for the lock, and `on_ended` that the lease is over. `may_release`
+    decides whether a lock that was kept for reuse can now be given to others.
     """
 
     # Any thread may call the methods below.
@@ -47,11 +47,10 @@ class ClaimObserver(Protocol):
         """Handle the notification that another client is waiting for the lock that this client holds."""
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Return whether the client may now release the lease ``claim_state`` in the background, to let
-        waiting clients have the lock.
+        """Return whether the lock that ``claim_state`` tracks may now be released in the background, for
+        the sake of waiting clients.
 
-        For example, with ``sticky=True`` a client keeps a lock after the application is done with it. That lock may be
-        released while no thread is using it.
+        For example, return True if the client is only keeping the lock for later reuse, and no thread is using it.
         """
         ...
 
@@ -115,8 +114,8 @@ class ClaimState:
         self.renewing = False  # whether a request to renew this lease may be in flight
         self.unsure = False  # the last renewal failed
         self.ends_when_unsure = False  # whether a failed renewal ends the lease before its deadline
-        # This is empty until the lease ends. It then becomes "released", "lost", "given up" if the attempt to acquire
-        # the lock was cancelled, or "detached" if the lease was passed to another process.
+        # How the lease or the wait for it ended: "released", "lost", "given up" (stopped waiting) or "detached" (passed
+        # to another process). It is empty until then.
         self.ended = ""
         self.why = ""
         # This is when the lock request was first sent to the server. It is None whenever the server has no such
@@ -125,15 +124,14 @@ class ClaimState:
         # The time at which the lease expires. Before the server's first reply there is no lease that could expire,
         # so this starts as infinity.
         self.deadline = NEVER_S
-        # A helper process may renew this lease too. If so, this attribute is a function, and its return value is the
-        # lease's expiry time as known to the helper.
+        # An optional helper process renews leases while this program is stalled. If it is in use, call this function to
+        # get the lease's expiry time after the helper's renewals.
         self.helper_deadline: Callable[[], float] | None = None
         self.due = NEVER_S
         # The time at which a waiting client will next ask the server whether it has got the lock.
         self.check_at = NEVER_S
         self.hold_until = NEVER_S
-        # With sticky=True, a client keeps a lock after the application is done with it. At this time, the client will
-        # next consider releasing that lock.
+        # When to next consider releasing a lock that the client is only keeping for reuse (sticky=True).
         self.release_at = NEVER_S
         self.scheduled_at = NEVER_S
         self.under_way: UnderWay = ""

@@ -50,10 +50,14 @@ class ElectionRules:
 class Leader:
     """The current leader of an election.
 
-    ``id`` is unique to this term of leadership, and ``owner`` names the leader's process. ``token`` is a fencing token,
-    higher than that of every earlier leader. ``since`` is when it began to lead, in seconds since 1970 by the leader's
-    clock. ``age_s`` is how long it has led, by this machine's clock. Both are None until the new leader has stored its
-    start time on the engine. ``state`` is the text that the leader last published with `Leadership.note`.
+    - ``id`` is unique to this term of leadership.
+    - ``owner`` names the leader's process.
+    - ``token`` is a fencing token, higher than that of every earlier leader.
+    - ``since`` is when it began to lead, in seconds since 1970 by the leader's clock.
+    - ``age_s`` is how long it has led, by this machine's clock.
+    - ``state`` is the text that it last published with `Leadership.note`.
+
+    ``since`` and ``age_s`` are None until a new leader has stored its start time on the server.
     """
 
     id: str
@@ -78,7 +82,7 @@ class Predecessor(NamedTuple):
 class Candidate(NamedTuple):
     """A candidate in a leader election: a process that is waiting to become the leader."""
 
-    # Once it leads, its `Leader` has the same `id`, `owner` and `payload`.
+    # A candidate keeps its `id`, `owner` and `payload` when it becomes the leader.
 
     id: str
     owner: str
@@ -105,7 +109,7 @@ def rules(engine: Capabilities, name: str, ttl_s: float | None, on_unsure: OnUns
     return ElectionRules(election_turnstile(engine, name), ttl_of(engine, ttl_s), on_unsure)
 
 
-# The following code is used by candidates and by the elected leader.
+# The following code runs in the processes that take part in a leader election.
 
 
 class _AnotherIsNamed(HoldfastError):
@@ -162,10 +166,10 @@ class Candidacy:
             ) from None
 
     def note(self, step: str, state: str, at: float) -> None:
-        """Record the progress of an election's leader, to be published with its next status update.
+        """Remember what the elected leader is doing. The next `update` stores it on the server, for others to see.
 
-        ``step`` is free text about something that the leader completed at the time ``at``. ``state`` is free text about
-        what it is doing now, such as "warming up". An empty text is ignored.
+        ``step`` is something that it finished at the time ``at``, such as "loaded the cache". ``state`` is its current
+        activity, such as "warming up". Empty texts are ignored.
         """
         # This method may be called from any thread.
         if step and len(self._steps) < changes.KEPT:
@@ -181,12 +185,12 @@ class Candidacy:
         return self._record.with_steps(self._steps)._replace(**fields).dump()
 
     async def update(self, session: Session, claim_state: ClaimState, payload: bytes | None) -> None:
-        """Publish the leader's status for observers of the election. The status consists of the application's own data,
-        and any progress that was recorded with `note`.
+        """Store the elected leader's current status on the server, for other processes to read.
 
-        ``payload`` replaces the application's data, unless it is None. ``claim_state`` tracks the leader's lease.
+        ``payload`` replaces the application's data in that status, unless it is None.
 
-        Do not call this method concurrently. Raises `LeaseLost` or `StaleToken` if this process no longer leads.
+        Raises `LeaseLost` or `StaleToken` if the leader has lost its lease, ``claim_state``. Do not
+        call this method concurrently.
         """
         if payload is None:
             payload = self.payload
@@ -232,14 +236,14 @@ def candidate(session: Session, rules: ElectionRules, payload: bytes) -> ClaimSt
 
 
 async def campaign(session: Session, claim_state: ClaimState, term: Candidacy, timeout_s: float | None) -> bool:
-    """Wait until this process is elected leader, and return True. On a timeout or an error, leave the
-    queue of candidates and raise.
+    """Wait until this process is elected leader, and return True. Return False if it stepped aside because a
+    user picked another candidate.
 
-    ``claim_state`` is this process's entry in that queue. ``term`` holds the data that it will publish as leader.
+    ``claim_state`` is its entry in the queue of candidates. ``term`` holds the data that it will publish as leader. On
+    a timeout or an error, leave the queue and raise.
 
-    Return False if this process gave up its turn because a `hand_over` call chose another candidate. To
-    campaign again, create a new ``claim_state``. A request to remove the old entry may still be in flight, and
-    would remove a reused one.
+    Use a new ``claim_state`` for each call. A delayed request to leave the queue could
+    otherwise cancel the next attempt.
     """
     try:
         await leases.acquire(session, claim_state, term, timeout_s)
@@ -279,16 +283,13 @@ class LeadershipBase(LeaseBase):
         return self._term.predecessor
 
     def note(self, step: str = "", *, state: str = "") -> None:
-        """Record this leader's progress as free text, for processes that observe the election.
+        """Record what this leader is doing, for example ``note("loaded the cache", state="running")``.
 
-        ``step`` is something that the leader has just finished, such as "loaded the cache". The first 20 steps
-        appear in `Election.history`.
+        The first argument is a finished step. The first 20 steps appear in `Election.history`. The second argument is
+        the current activity, which other processes see as `Leader.state`. Empty texts are ignored.
 
-        ``state`` is what the leader is doing now, such as "running". Observers see it as `Leader.state`. Either
-        argument is ignored if it is empty.
-
-        This method does no I/O: the next `update` or `resign` publishes what was recorded. Raises `Misuse` for the
-        state "resigned", which only `resign` may set.
+        Nothing is sent until you call `update` or `resign`. Raises `Misuse` for
+        ``state="resigned"``, which is reserved.
         """
         if state == RESIGNED:
             raise Misuse(

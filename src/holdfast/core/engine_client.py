@@ -34,7 +34,7 @@ class EngineClient:
     notifications about locks.
     """
 
-    # A request that fails is repeated for up to `patience_s` seconds. This is safe because the engine recognises a
+    # A request that fails is retried for up to `patience_s` seconds. This is safe because the server recognises a
     # repeated request by its id.
 
     def __init__(self, engine: Engine, runtime: Runtime, patience_s: float) -> None:
@@ -162,11 +162,12 @@ class EngineClient:
     # The following methods handle the notifications that the engine sends about locks.
 
     async def listen(self, give_up_at: float = NEVER_S) -> bool:
-        """Subscribe to the engine's notifications about this client's locks. Raises `Unavailable` if
-        the engine cannot be reached.
+        """Subscribe to the server's notifications about this client's locks, and return whether that is new.
+
+        If it is, earlier notifications were missed, so the caller must ask the server for the current state.
+
+        Raises `Unavailable` if the server cannot be reached.
         """
-        # Returns False if notifications were already enabled. Returns True if they were enabled just now: the client
-        # may then have missed changes, so the caller must ask the engine for the current state.
         runtime = self.runtime
         new = await self.retry("signals", partial(runtime.listen, self.deliver, self.resync), give_up_at)
         self.listening = True
@@ -225,17 +226,18 @@ class EngineClient:
                 claim_state.mailbox.post(signal)
 
     def resync(self) -> None:
-        """Catch up after notifications from the server may have been lost.
+        """Recover from lost server notifications, by polling the server instead.
 
-        This makes pending lock requests ask the server for their status, and makes watchers read their data again.
+        Each waiting lock request checks whether it was granted. Code that watches for changes, such as a new leader, is
+        told to read the current state again.
         """
         now = self.renewer.signals_missed_at = self.runtime.now()
         for claim_state in list(self.claim_states.values()):
             if not claim_state.admitted and claim_state.deadline < NEVER_S:
                 claim_state.check_at = now
             elif claim_state.observer is not None:
-                # The client may have missed the news that others want this lock. The reply to a renewal also reports
-                # that, so renew the lease now.
+                # This lock should react when other clients wait for it, and that notification may have been lost. Renew
+                # the lease now, because the server's reply says whether anyone is waiting.
                 claim_state.due = min(claim_state.due, now)
             else:
                 continue

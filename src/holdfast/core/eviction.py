@@ -7,12 +7,13 @@ from .session import Session
 
 
 async def remove_claim(session: Session, turnstile: Turnstile, claim_id: str) -> None:
-    """Take a lock away from another client, or remove the client from the queue of the lock.
+    """Evict another client from the lock ``turnstile``, whether it holds the lock or is waiting for it. ``claim_id``
+    identifies its entry in the lock's queue.
 
-    Raises `Unavailable` if the engine does not answer.
+    Raises `Unavailable` if the server does not answer.
     """
-    # First delete the client's queue entry. Then store a tombstone, so that a delayed request cannot bring the entry
-    # back. The steps are separate because a tombstone records whether it replaced an entry. If it did, the evicted
-    # client's own release would be reported as a success.
+    # Delete the client's queue entry, then store a tombstone so that a delayed request cannot bring it back. Do not
+    # merge the two requests. The tombstone would then look like the client's own release, and the client would not
+    # learn on releasing that it had lost the lock.
     for tombstone in (False, True):
         await session.call(session.engine.leave(turnstile, claim_id, tombstone))

@@ -48,12 +48,14 @@ class HandOverRequest(NamedTuple):
     stay_out_s: float
 
 
-# The code below is the leader's side: it listens for requests to resign.
+# The code below runs in the process that leads an election. It listens for other processes that ask it to resign.
 
 
 def call_on_request(session: Session, claim_state: ClaimState, callback: Callable[[HandOverRequest], Any]) -> None:
-    """Arrange for ``callback`` to be called when another process asks an election's leader to resign.
-    ``claim_state`` is that leader's lease.
+    """Call ``callback`` when an election's leader is asked to resign.
+
+    The leader calls this function to start listening in the background. ``claim_state`` tracks the
+    lease that makes it the leader.
     """
     turnstile = requests_turnstile(session.engine.capabilities, claim_state.turnstile)
     if not claim_state.ended:
@@ -61,10 +63,9 @@ def call_on_request(session: Session, claim_state: ClaimState, callback: Callabl
 
 
 class _WatchEnder:
-    """A listener that calls ``watch.end()`` when a lease ends.
+    """A listener that stops ``watch``, a subscription to changes on the server, when a lease ends.
 
-    An election's leader watches for requests to resign. This listener stops the watching once
-    the leader's lease is over.
+    An election's leader uses one to stop listening for resignation requests once it no longer leads.
     """
 
     def __init__(self, watch: Watch[Any]) -> None:
@@ -110,7 +111,7 @@ async def _wait_for_request(
         await watch.stop()
 
 
-# The code below runs in the process that asks the leader to resign.
+# The code below runs in a process that wants an election's leader to resign.
 
 
 async def hand_over(
@@ -118,13 +119,11 @@ async def hand_over(
 ) -> Leader:
     """Ask the leader of an election to resign, and return the next leader once it has taken over.
 
-    ``rules`` holds the election's name and settings. The old leader should wait ``stay_out_s`` seconds
-    before it campaigns again.
-
-    ``to`` may name the candidate that should lead next. Candidates ahead of that one then move to the end of the queue.
-    If another candidate is elected anyway, it is asked to resign too.
-
-    After ``timeout_s`` seconds without success, stop asking and raise `AcquireTimeout`.
+    - ``rules`` holds the election's name and settings.
+    - ``to`` optionally names the next leader. Other candidates then let it go first, and are asked to
+      resign if they win anyway.
+    - ``stay_out_s`` is how many seconds the old leader should wait before it campaigns again.
+    - ``timeout_s`` is how many seconds to keep trying before raising `AcquireTimeout`.
     """
     if to is not None and not to:
         raise Misuse(
@@ -141,16 +140,14 @@ async def hand_over(
 
 
 class _QueueState(NamedTuple):
-    """A snapshot of an election, as seen by a process that is trying to replace the leader.
-
-    ``began`` is true once the elected leader has confirmed on the server that it has started. ``waiting`` maps the id
-    of each waiting candidate to the name of its process, in queue order. ``asked`` is the id of the leader that has
-    been asked to resign, or empty.
-    """
+    """A snapshot of an election: its leader, and the candidates that are waiting to lead."""
 
     leader: Leader | None
+    # Whether the election's winner has recorded on the server that it has started to lead.
     began: bool
+    # Maps the id of each candidate that is waiting to lead to the name of its process, in queue order.
     waiting: dict[str, str]
+    # The id of the election leader that we have asked to resign, or an empty string.
     asked: str
 
 
@@ -163,17 +160,19 @@ class _Asking:
         self._requests = requests_turnstile(session.engine.capabilities, rules.turnstile)
         self._to = to
         self._stay_out_s = stay_out_s
-        self._former: Leader | None = None  # the leader at the time when this hand-over began
-        # These are the ids of the election's candidates that were seen waiting while `_former` was still the leader.
+        self._former: Leader | None = None  # who led the election when we began to ask for a new leader
+        # The ids of candidates that we saw waiting behind the election's old leader. They help to tell that leader from
+        # other candidates in the same process.
         self._rivals: set[str] = set()
-        self._asked = ""  # the id of the leader that has been asked to resign
+        self._asked = ""  # the id of the election leader that we last asked to resign
         self._request: ClaimState | None = None
 
     async def wait(self, until: float) -> Leader:
-        """Wait until the election has a new leader, and return that leader.
+        """Ask an election's leader to resign as soon as a successor is available. Wait for the successor
+        to take over, and return it.
 
-        The current leader is asked to resign once a successor is waiting. If a particular successor was requested, only
-        that one counts. Raises `AcquireTimeout` if no successor has taken over by the deadline ``until``.
+        If the caller has named a successor, no other candidate is accepted. Raises `AcquireTimeout` if the
+        deadline ``until`` passes first.
         """
         watch = Watch(self._session, self._rules.turnstile, self._look)
         seen: _QueueState | None = None
@@ -200,7 +199,7 @@ class _Asking:
         raise AcquireTimeout(self._why_not(seen))
 
     async def withdraw(self) -> None:
-        """Withdraw this client's request that the leader resign, if it has made one."""
+        """Withdraw this client's request for an election's leader to resign, if it has made one."""
         if self._request is not None:
             request, self._request = self._request, None
             with contextlib.suppress(LeaseLost):
@@ -214,13 +213,12 @@ class _Asking:
         return not self._is_former(leader) if self._to is None else is_named(self._to, leader.owner)
 
     def _is_former(self, leader: Leader) -> bool:
-        """Return whether ``leader`` is the old leader: the candidate that led the election when this
-        attempt to replace it began.
+        """Return whether ``leader`` is the same candidate that led the election when we began to ask for a new leader.
 
-        The result is also True if that candidate has resigned and been elected again.
+        A candidate that resigns and is elected again gets a new id, but still counts as the same candidate.
         """
-        # The `owner` name identifies only a process, and one process can run several candidates. `_rivals` has the
-        # candidates that were waiting while the old leader led, so none of them is the old leader.
+        # `owner` names a process, and one process can run several candidates in an election. So also rule out
+        # `_rivals`, the candidates that we saw waiting behind the old leader.
         return self._former is not None and leader.owner == self._former.owner and leader.id not in self._rivals
 
     def _can_follow(self, seen: _QueueState) -> bool:
@@ -233,19 +231,19 @@ class _Asking:
         leader, waiting, end_s = await election.read_state(self._session, self._rules.turnstile)
         began = leader is not None and leader.since is not None
         if leader is not None and not began:
-            # A new leader has been elected, but has not yet announced on the server that it has started. The hand-over
-            # is complete only then. That announcement triggers no notification, so poll again soon.
+            # The election's winner has not yet recorded on the server that it has started to lead. We get no
+            # notification when it does, so poll again soon.
             end_s = min(end_s, NEW_LEADER_POLL_S)
-        # We ask the leader to resign by storing a request on the server. That request can expire during an outage. In
-        # that case, forget that we asked, so that we ask again.
+        # Our request for the election's leader to resign can expire during a server outage. Treat an expired request as
+        # never sent, so that it is sent again.
         asked = "" if self._request is None or self._request.ended else self._asked
         return _QueueState(leader, began, {claim.id: claim.owner for claim in waiting}, asked), end_s
 
     async def _ask(self, leader: Leader) -> None:
         await self.withdraw()
         session = self._session
-        # After it resigns, the old leader must stay out of the election for `stay_out_s` seconds. If someone other than
-        # the chosen successor wins next, we ask that winner to resign too. But that winner need not stay out.
+        # Only the leader that we set out to replace has to wait `stay_out_s` seconds before it campaigns again. Any
+        # later leader that we ask to resign may campaign again at once.
         stay_out_s = self._stay_out_s if self._is_former(leader) else 0.0
         payload = StoredRequest(session.owner, leader.id, self._to, stay_out_s).dump()
         self._request = group.new_member(session, self._requests, payload, None)

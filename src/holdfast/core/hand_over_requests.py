@@ -29,15 +29,15 @@ class StoredRequest(NamedTuple):
     stay_out_s: float
 
     def dump(self) -> bytes:
-        """Encode this request as JSON, for storing on the server.
+        """Encode this resignation request as JSON, so that the election's leader can read it from the server.
 
-        The field ``owner`` is left out, because the server already records which process sent each request.
+        The field ``owner`` is left out, because the server already records who sent each request.
         """
         return json.dumps({"leader": self.leader, "to": self.to, "stay_out_s": self.stay_out_s}).encode()
 
 
 def requests_turnstile(engine: Capabilities, elected: Turnstile) -> Turnstile:
-    """Return the queue in which processes store their requests for a leader to resign.
+    """Return the identifier of the server-side queue through which processes ask an election's leader to resign.
 
     ``elected`` identifies the election. Raises `Unsupported` if the backend ``engine`` does not support such requests.
     """
@@ -63,12 +63,10 @@ async def read_requests(session: Session, elected: Turnstile, give_up_at: float 
 
 
 async def is_another_named(session: Session, elected: Turnstile, give_up_at: float) -> bool:
-    """Return whether someone has named another waiting candidate as the next leader, by calling ``hand_over(to=...)``.
+    """Return whether this process must let another waiting candidate lead an election.
 
-    ``elected`` identifies the election. If the result is True, this process must step aside when it wins.
-
-    If several requests name different candidates, only the oldest request counts. Otherwise two named candidates could
-    keep stepping aside for each other.
+    ``elected`` identifies the election. Any process can choose the next leader by calling ``hand_over(to=...)``. If
+    several do, the oldest choice wins. Otherwise two chosen candidates could keep giving way to each other.
     """
     if not session.engine.capabilities.groups:
         return False

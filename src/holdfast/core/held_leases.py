@@ -26,15 +26,13 @@ REMEMBERED = 16
 class Acquisition:
     """One successful acquire of a lock by a thread or task."""
 
-    # If the lock was acquired by a `with` statement, `block` is the lock object of that statement. After a
-    # plain `acquire`, it is None.
-
     __slots__ = ("block", "lease")
 
     def __init__(self, lease: Any, block: object) -> None:
-        # This becomes None if the lock is released early, inside its ``with`` block. The record itself
-        # stays until the block exits.
+        # `lease` is set to None if the application releases the lock before its ``with`` block exits.
         self.lease = lease
+        # `block` identifies the ``with`` block that acquired the lock: for ``with my_lock:``, it is `my_lock`.
+        # It is None after a plain `acquire()`.
         self.block = block
 
 
@@ -51,8 +49,9 @@ class UnscopedAcquisition(Acquisition):
         self.claim_state = lease._claim_state
 
     def post(self, signal: Signal) -> None:
-        """Receive a notification about this lock's lease. If the lease has ended, remove the lock from its
-        holder's list of held locks.
+        """Stop listing this lock as held by its thread or task if the lock's lease has ended.
+
+        The client calls this method to deliver each notification about the lease.
         """
         if self.claim_state.ended:
             self.holder.forget(self)
@@ -70,28 +69,29 @@ class LeaseHolder:
         # lost, the value is the lost lease.
         self.ended: dict[str, Any] = {}
         self.is_gone = False
-        # For an asyncio task, this is a weak reference to an object that holds the task's local values. That object can
-        # also tell whether the task has finished. For a thread, this stays None.
+        # If the lock holder is an asyncio task, this is a weak reference to its task-local storage. It is used to find
+        # out whether the task has finished. For a thread, it stays None.
         self.local_values: weakref.ref[Any] | None = None
-        self._mutex = mutex  # Other threads also update `held`, for example when a lease is lost.
-        # `everyone` is the client's set of all `LeaseHolder` objects: one for each thread or task that holds leases,
-        # even if that thread or task has since ended.
+        self._mutex = mutex  # needed because other threads also update this holder's list of locks
+        # `everyone` is a registry, shared by the whole client, of the threads and tasks that hold locks. One that ends
+        # without releasing its locks stays in the registry.
         self._everyone = everyone
         everyone.add(self)
 
     def has_ended(self) -> bool:
         """Return whether the thread or task has ended."""
-        # A finished task counts as ended even if something still refers to it.
+        # An asyncio task can finish long before its task-local storage, `local_values`, is
+        # garbage-collected. So check for both.
         if self.is_gone or self.local_values is None:
             return self.is_gone
         local_values = self.local_values()
         return local_values is None or bool(local_values.has_ended())
 
     def move(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
-        """Take over this record of a thread's or task's locks after a fork. Call this method in the child process.
+        """Move this list of held locks from a parent process to its forked child. Call this method in the child.
 
-        The child needs the record to exit ``with`` blocks that the parent entered. ``mutex`` is the child's own mutex,
-        and replaces the parent's. ``everyone`` is the child's set of all such records, and this record is added to it.
+        The child needs the list to exit ``with`` blocks that the parent entered. ``mutex`` is the child's mutex, and
+        ``everyone`` is the child's registry of lock holders.
         """
         # The thread or task that holds these locks runs only in the parent process, so mark it
         # as gone in the forked child.
@@ -113,8 +113,8 @@ class LeaseHolder:
             if type(claim_state) is ClaimState:
                 claim_state.observer = AbandonedLeaseWatch()
             elif claim_state is not None:
-                # With `sticky=True`, the client reuses one lease for many acquisitions. Only this acquisition was
-                # abandoned, so put the watch on its own `claim_state` and not on the shared lease.
+                # A thread or task has ended without releasing a lock that has `sticky=True`. Later acquisitions reuse
+                # such a lock's lease, so mark only this acquisition as abandoned.
                 claim_state.abandoned_watch = AbandonedLeaseWatch()
 
     def add(self, key: str, new: Acquisition) -> None:
@@ -138,14 +138,13 @@ class LeaseHolder:
         return None
 
     def take_out(self, key: str, block: object) -> tuple[Any, bool]:
-        """Forget one acquisition of the lock ``key``, and return ``(lease, must_release)``.
-        Nothing is sent to the server.
+        """Remove the lock ``key`` from the list of locks that this thread or task holds. Nothing is sent to the server.
 
-        If ``block`` is None, the latest acquisition is forgotten. Otherwise ``block`` is a lock object, and the
-        acquisition made by ``with block:`` is forgotten.
+        When ``with some_lock:`` exits, pass ``some_lock`` as ``block`` to remove that statement's entry. Pass None to
+        remove the latest entry. Raises KeyError if there is none.
 
-        ``must_release`` says whether the caller has to release the lease. For example, it is False while an outer
-        acquisition of a reentrant lock still uses the lease. Raises KeyError if there is no such acquisition.
+        Return ``(lease, must_release)``. ``must_release`` is False if the lease needs no release, for example because a
+        reentrant lock is still held.
         """
         with self._mutex:
             if block is None and key not in self.held:
@@ -153,8 +152,8 @@ class LeaseHolder:
                 return lost, lost is not None
             found = self.top(key, block)
             if found is not None and found.lease is None:
-                # The caller has already released the lock explicitly inside its ``with`` block. If it then called
-                # `acquire()` again, that later acquisition is the one to release now.
+                # The lock was already released inside the ``with`` block that is now exiting. If the block acquired it
+                # again afterwards, release that new acquisition instead.
                 self._remove(key, found)
                 found = next((one for one in reversed(self.held.get(key, ())) if one.block is None), None)
             if found is None:
@@ -211,15 +210,15 @@ class AbandonedLeaseWatch:
             )
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Return False: a lock is never released automatically just because the thread or task
-        that acquired it has ended.
+        """Return False, to tell the client not to release a lock automatically after its
+        holder's thread or task has ended.
 
-        That thread may have passed the lease to another thread, which still relies on it.
+        The holder may have passed the lease to another thread, which still relies on it.
         """
         return False
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Do nothing. An abandoned lock needs no cleanup by this observer when its lease ends."""
+        """Ignore the end of the lock's lease. This class only logs warnings, so it has nothing to clean up."""
 
 
 class OwnerLifetime:
@@ -261,7 +260,7 @@ class HeldLeases:
 
     def has(self, key: str) -> bool:
         """Return whether the running thread or task holds the lock ``key``."""
-        # The lock counts as held until its `with` block ends, even if it was lost or released before.
+        # Inside a `with lock:` block this is always True, even if the lock has been lost or released in the meantime.
         return key in self._own().held
 
     def depth(self, key: str) -> int:
@@ -269,8 +268,8 @@ class HeldLeases:
         return sum(acquisition.block is not None for acquisition in self._own().held.get(key, ()))
 
     def top(self, key: str) -> Any:
-        """Return the lease from the current thread's or task's most recent unreleased acquisition of
-        the lock ``key``, or None.
+        """Return the lease with which the current thread or task holds the lock ``key``, or None. If it has
+        several, return the newest.
         """
         found = self._own().top(key)
         return found and found.lease
@@ -300,8 +299,8 @@ class HeldLeases:
             return
         if own.ended:
             own.ended.pop(key, None)
-        # Normally we forget an acquisition as soon as its lease ends. But a `with` block needs the acquisition until
-        # the block exits. And only a lease with a `_claim_state` can tell us that it has ended.
+        # Record a plain `Acquisition`, which stays on the list of held locks even if its lease ends. A `with` block
+        # still needs that entry when it exits. A lease without a `_claim_state` cannot report its end anyway.
         if block is not None or not hasattr(lease, "_claim_state"):
             own.add(key, Acquisition(lease, block))
             return
@@ -309,22 +308,23 @@ class HeldLeases:
         own.add(key, new)
         new.claim_state.end_mailboxes.append(new)
         if new.claim_state.ended:
-            # The lease has already ended, so the notification that we just subscribed to may never come. Take the lock
-            # off the list of held locks now.
+            # The lease may have ended too early for the listener that we just added to hear of it. So take the lock off
+            # the list of held locks ourselves.
             own.forget(new)
 
     def pop(self, key: str, block: object = None) -> tuple[Any, bool]:
-        """Stop counting the lock ``key`` as held by the current thread or task.
+        """Remove the lock ``key`` from the list of locks that the current thread or task holds.
 
-        Return the lock's lease, and whether the caller has to release it. By default, the latest acquisition is
-        removed. At the end of ``with some_lock:``, pass ``block=some_lock`` to remove what that statement acquired.
-        Raises KeyError if there is no such acquisition.
+        When ``with some_lock:`` exits, pass ``block=some_lock`` to remove that statement's entry. By default, the
+        latest entry is removed. Raises KeyError if there is none.
+
+        The lock is not released here. Return its lease, and a flag that tells the caller whether to release it.
         """
         own = self._own()
         held = own.held.get(key)
         if held is not None and len(held) == 1 and held[0].block is block is not None and held[0].lease is not None:
-            # This is the fast path for leaving a ``with`` block. No other thread changes this
-            # entry, so no mutex is needed.
+            # Fast path: a ``with`` block is exiting, and holds the only acquisition of this lock. No mutex is needed,
+            # because other threads leave `own.held[key]` alone in that case.
             del own.held[key]
             return held[0].lease, True
         if block is None:
@@ -333,16 +333,16 @@ class HeldLeases:
                 # left behind, so look for one.
                 own = next((one for one in list(self._everyone) if one.top(key) and one.has_ended()), own)
         elif own.top(key, block) is None:
-            # A generator can be resumed by any thread, so the ``with`` block being exited may have been entered in
-            # another thread. Look for that thread's acquisition.
+            # A ``with`` block inside a generator can be entered in one thread and exited in another. Find
+            # the thread that entered it.
             own = next((one for one in list(self._everyone) if one.top(key, block)), own)
         return own.take_out(key, block)
 
     def to_inherit(self) -> list[LeaseHolder]:
-        """Return the `LeaseHolder` objects that a forked child process should inherit. Each lists the locks
-        that one thread or task holds.
+        """Return the lists of held locks that a forked child needs in order to exit ``with``
+        blocks that its parent entered.
 
-        The result has the current thread's object, plus any that this process inherited from its own parent.
+        These are the current thread's list, and any lists that this process inherited from its own parent.
         """
         return [self._own(), *self._inherited]
 
@@ -350,8 +350,8 @@ class HeldLeases:
         """After a fork, record which locks the parent holds, so that the child can exit ``with``
         blocks that the parent entered.
         """
-        # Each item of `holders` is the record of one thread or task of the parent. The locks in these records
-        # still belong to the parent.
+        # The child only takes over the bookkeeping of which thread or task holds which lock. The locks themselves still
+        # belong to the parent process.
         self._inherited = holders
         for holder in holders:
             holder.move(self._mutex, self._everyone)

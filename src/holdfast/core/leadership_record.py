@@ -63,7 +63,7 @@ class LeadershipRecord(NamedTuple):
 
     @property
     def resigned(self) -> bool:
-        """Whether the leader described here has resigned."""
+        """Whether the election's leader has resigned, according to this status record."""
         return self.state == RESIGNED
 
 

@@ -27,8 +27,8 @@ class RateLimitRules:
 
 def rules(engine: Capabilities, name: str, calls: int, per_s: float) -> RateLimitRules:
     """Validate the settings of a rate limit, and return them."""
-    # A rate limit is a semaphore: each call takes a permit that expires one period later. Some backends free a client's
-    # permits when it disconnects. That would let too many calls through, so refuse those backends.
+    # The rate limit counts each call as a semaphore permit that stays taken for one period. Refuse backends that cannot
+    # guarantee this, such as those that free a client's permits when it disconnects.
     if not engine.weighted or engine.ttl_s is not None or engine.tied:
         raise Unsupported(
             f"the {engine.engine} engine has no rate limits, because it would forget a client's calls when "
@@ -69,12 +69,11 @@ async def take(session: Session, rules: RateLimitRules) -> bool:
 
 
 async def _keep(session: Session, permit: ClaimState) -> bool:
-    """Leave ``permit`` held on the server, so that it counts against the rate limit for one more period.
+    """Count one call against a rate limit, by leaving the semaphore permit ``permit`` taken until it
+    expires one period from now.
 
-    The client stops renewing the permit, and the permit then expires by itself.
-
-    Return False if the permit has already expired. That happens if this process was paused, or the server did not
-    answer, for longer than the period.
+    Return False if the permit has already expired. That happens if this process or the server stalled
+    for longer than the period.
     """
     try:
         await leases.detach(session, permit)

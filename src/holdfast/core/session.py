@@ -30,7 +30,7 @@ BEHIND_PAUSE_S = 0.02
 class Session(EngineClient):
     """The state of a connected client: the locks that it holds or waits for, and the loop that renews their leases."""
 
-    # A session belongs to the threads of one process, or to one event loop.
+    # Use each instance from the threads of a single process, or from a single event loop.
 
     sticky_leases: Any
     """The `StickyLeases` object, which tracks leases that stay held after a release so that they can be reused. The
@@ -44,12 +44,13 @@ class Session(EngineClient):
         self.owner = owner
         self.hooks = hooks
         self.held_leases = HeldLeases(runtime)
-        # Some engines report a lost lease only through a notification. On those, subscribe
-        # before acquiring the first lock.
+        # Whether to subscribe to the server's notifications before acquiring the first lock. Backends that tie locks to
+        # a connection or session report a lost lock only that way.
         self._listens_first = engine.capabilities.ttl_s is not None or engine.capabilities.tied
         self._numbers = itertools.count(1)
-        # `_receives_replies()` returns whether the current thread is the one that reads the server's replies. A
-        # finalizer that releases a lease in that thread must not wait for the reply, because nobody would read it.
+        # A function that returns whether the current thread is the one that reads the server's replies.
+        # That thread must never wait for a reply, or it would deadlock. This matters when garbage
+        # collection makes it release a lease.
         self._receives_replies: Callable[[], bool] = getattr(runtime.link, "receives_replies", bool)
 
     def new_claim_state(
@@ -111,8 +112,8 @@ class Session(EngineClient):
             await self._prepare(give_up_at)
         if claim_state.first_sent is None:
             if claim_state.token and not claim_state.unknown:
-                # This lock request was queued before, but its queue entry expired. Use a new id, because another client
-                # may still be removing the entry with the old id.
+                # Our earlier place in the lock's queue expired, so we are joining again. Use a new id: another client
+                # may still be deleting the old entry, and must not delete the new one by mistake.
                 self.claim_states.pop(claim_state.claim.id, None)
                 claim_state.claim = claim_state.claim._replace(id=self.new_id())
             claim_state.first_sent = runtime.now()
@@ -151,10 +152,10 @@ class Session(EngineClient):
         return await self._entered(claim_state, sent, status, nowait, give_up_at)
 
     async def _prepare(self, give_up_at: float) -> None:
-        """Wait until this client is ready to acquire another lock.
+        """Wait until this client may acquire another lock.
 
-        It must first renew any leases whose renewal is overdue. On some backends, it must also subscribe to
-        the server's notifications.
+        A client that is behind with renewing its leases must catch up before it takes on more. Some backends also
+        require a subscription to the server's notifications.
         """
         # Raises `Misuse` if the client is closed, and `Unavailable` if it cannot catch up on
         # renewing its leases in time.
@@ -183,16 +184,17 @@ class Session(EngineClient):
             claim_state.claim = claim_state.claim._replace(id=self.new_id())
             return await self.enter(claim_state, nowait, give_up_at)
         if not claim_state.unknown:
-            # We did not get the lock, and none of our requests went unanswered. So no delayed request can still add us
-            # to the lock's queue. Clear `first_sent` to record that there is nothing to release.
+            # The server refused the lock, and no earlier attempt can still be in flight. So there is nothing to release
+            # later. Record that by marking the request as never sent.
             claim_state.first_sent = None
         return status
 
     async def enter_many(self, claim_states: Sequence[ClaimState]) -> list[ClaimStatus]:
         """Request many locks at once: join the queue of each in a single batch, and return
         the status of each request.
+
+        After an error, some of the requests may have reached the server. The caller must then withdraw all of them.
         """
-        # If this raises an error, the client may be in some of the queues, and the caller has to leave all of them.
         await self._prepare(NEVER_S)
         sent = self.runtime.now()
         for claim_state in claim_states:
@@ -224,8 +226,8 @@ class Session(EngineClient):
 
     def _record(self, claim_state: ClaimState, sent: float, status: ClaimStatus) -> None:
         if self.renewer.closing:
-            # The client was closed while its lock request was in flight. Record that the request was sent, so that the
-            # caller's cleanup withdraws it from the server.
+            # The client was closed while its lock request was in flight. Before raising an error, mark the request as
+            # sent. Only requests with that mark are withdrawn from the server during cleanup.
             claim_state.first_sent = sent
             self._refuse()
         self.claim_states[claim_state.claim.id] = claim_state
@@ -262,8 +264,8 @@ class Session(EngineClient):
     async def release(self, claim_state: ClaimState) -> None:
         """Release a lease. Raises `LeaseLost` if the lease was already lost.
 
-        An unreachable server is not an error here: the lease was still valid, so the caller's work was safe. The
-        release is then retried in the background.
+        If the server is unreachable, return normally and retry the release in the background. No error is raised,
+        because the lock protected the caller's work to the end.
         """
         if self._receives_replies():
             self.renewer.release_unused(claim_state)
@@ -347,16 +349,16 @@ class Session(EngineClient):
         The server may still have queued or granted the request, so it is told to release it. ``patience_s`` is how many
         seconds to spend retrying that release.
         """
-        # The release request is sent at least once, and retried for up to `patience_s` seconds. Any further
-        # retries happen in the background.
+        # The release is always sent at least once. If it has not succeeded after `patience_s` seconds, a background
+        # task takes over the retries.
         try:
             self._give_up(claim_state)
             if claim_state.first_sent is not None:
                 await self.runtime.shield(self._leave(claim_state, self.runtime.now() + patience_s), CLEANUP_S)
         except BaseException:
             if claim_state.first_sent is not None:
-                # The interrupt may have come before the release request was sent, so release
-                # the lock in the background.
+                # The cleanup was itself interrupted, for example by Ctrl-C. The server may still have our lock request,
+                # so withdraw it in the background.
                 self.renewer.release_later(claim_state, claim_state.first_sent)
             raise
 
@@ -399,8 +401,8 @@ class Session(EngineClient):
     # The following methods clean up when the client or its event loop is closed.
 
     async def close(self) -> None:
-        """Release all leases of the client. Also wake all watchers, such as those that wait for a
-        new leader or group member.
+        """Release all leases of this client, and wake any of its threads or tasks that are
+        waiting for news from the server.
         """
         await self.renewer.close()
         self.resync()

@@ -70,10 +70,9 @@ def blockers(ahead: Iterable[int], weight: int, capacity: int) -> list[int]:
 
 
 def check_capacity(turnstile: Turnstile, stored: int) -> None:
-    """Raise `Misuse` if this client and the server disagree on a lock's number of permits.
+    """Raise `Misuse` if this client and the server disagree on how many permits a lock has in total.
 
-    ``turnstile`` describes the lock as this client has configured it. ``stored`` is the number that is
-    already in use on the server.
+    ``turnstile`` is the lock as this client has configured it. ``stored`` is the total that the server has on record.
     """
     # A semaphore can be resized while in use, so its clients are allowed to disagree about its capacity.
     if stored != turnstile.capacity and not turnstile.resizable:

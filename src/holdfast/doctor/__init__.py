@@ -79,7 +79,9 @@ def examine(
 
 
 def judge(facts: EngineFacts) -> list[Finding]:
-    """Check whether the settings of an engine's servers are safe for locks."""
+    """Check whether a backend, such as Redis or etcd, is configured safely for locks. Return the
+    results as a list of findings.
+    """
     if facts.engine == "memory":
         what, why = "this engine only works within one process", "other processes do not see its locks"
         return [note("scope", what, why, "to lock between processes, use the URL of a server, or sqlite://")]

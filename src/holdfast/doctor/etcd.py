@@ -59,8 +59,8 @@ def judge(facts: EngineFacts) -> list[Finding]:
 
 
 def cluster(members: list[NodeFacts]) -> list[Finding]:
-    """Return findings on how many server failures an etcd cluster can survive, and on whether the
-    URL lists all its servers.
+    """Check how many server failures an etcd cluster can survive. Also check that the connection URL lists all its
+    servers. Return the results as a list.
     """
     check = "cluster"
     readable = [node for node in members if not node.trouble]

@@ -71,10 +71,10 @@ def fine(check: str, what: str) -> Finding:
 
 
 def of_nodes(nodes: Iterable[NodeFacts], *checks: Callable[[NodeFacts], Finding | None]) -> list[Finding]:
-    """Check every server in ``nodes``, and return the findings for `holdfast doctor`.
+    """Run configuration checks on every server in ``nodes``, and return what they find.
 
-    Each further argument is a function that checks one server, and returns a finding or None. Servers that did not
-    reply are skipped. A finding that applies to several servers is returned once, and lists them all.
+    Each function in ``*checks`` takes one server, and returns a finding or None. Unreachable servers are skipped.
+    Identical findings are merged into one that lists all affected servers.
     """
     readable = [node for node in nodes if node.says or node.unread]
     found: dict[Finding, list[str]] = {}
@@ -101,15 +101,14 @@ def number(node: NodeFacts, name: str, default: float = 0.0) -> float:
         return default
 
 
-# The following checks are shared by several engines.
+# The following checks of server health apply to several kinds of backend.
 
 
 def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:
-    """Report the servers that `holdfast doctor` could not reach. Return a list with one finding, or an empty
-    list if all servers replied.
+    """Return a list with one finding about the unreachable servers, or an empty list if all servers replied.
 
-    The keyword argument ``enough`` is how many servers it takes to acquire a lock. If fewer replied, locks cannot work,
-    and the finding is "unsafe". Otherwise it has the milder level "risky".
+    The finding is rated "unsafe" if too few servers replied for locks to work, meaning fewer than ``enough``. Otherwise
+    it gets the milder rating "risky".
     """
     away = [node for node in facts.nodes if node.trouble]
     if not away:

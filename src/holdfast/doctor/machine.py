@@ -103,8 +103,8 @@ def watch_pauses(watch_s: float) -> Pauses:
     """
     over: list[float] = []
     collections: list[float] = [0.0]
-    # `began` is the start time of the current garbage collection. It is initially infinite, so that a collection that
-    # is already running is ignored.
+    # The start time of the current garbage collection. If we missed the start, infinity makes the duration negative, so
+    # it never counts as the longest pause.
     began = math.inf
 
     def collected(phase: str, info: Mapping[str, Any]) -> None:

@@ -83,7 +83,9 @@ def serves(node: NodeFacts) -> Finding | None:
 
 
 def writes(node: NodeFacts) -> Finding | None:
-    """Return a finding for `holdfast doctor` if this Redis server refuses all writes, else None."""
+    """Check that a Redis server accepts writes. Return a description of the problem if it
+    refuses them, or else None.
+    """
     needed, present = number(node, "min-replicas-to-write"), number(node, "min_slaves_good_slaves")
     if "min_slaves_good_slaves" in node.says and present < needed:
         return unsafe(

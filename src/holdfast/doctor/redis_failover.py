@@ -70,9 +70,8 @@ def replicas(facts: EngineFacts, node: NodeFacts) -> Finding | None:
 
 
 def unread_replicas(node: NodeFacts) -> Finding | None:
-    """Check whether `holdfast doctor` could read the settings of the Redis replica ``node``.
-
-    Return None if it could. Otherwise return a `Finding`, an item for the doctor's report.
+    """Report a Redis replica whose settings could not be read. Return a description of the problem, or None if the
+    settings of ``node`` were read.
     """
     if "settings" not in node.unread:
         return None
@@ -122,7 +121,8 @@ def failover_s(facts: EngineFacts) -> float | None:
     """Estimate how many seconds it takes to replace a failed Redis primary. Return None if
     there is no automatic failover.
     """
-    # The sentinels wait for the configured time, and then need about two seconds to choose a new primary.
+    # Redis Sentinel declares a primary dead after `down-after-milliseconds`. Choosing a new one
+    # takes about two more seconds.
     if "down-after-milliseconds" in facts.says:
         return float(facts.says["down-after-milliseconds"]) / 1000 + 2
     timeouts_ms = [

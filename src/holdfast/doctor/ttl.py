@@ -33,10 +33,10 @@ LONG_S = 60.0
 
 
 class TtlSuggestion(NamedTuple):
-    """A suggested lease length, and the measurements that it is based on.
+    """A suggested lease length, and the measured delays that it is based on: process pauses and network round trips.
 
-    ``least_s`` is the shortest lease that leaves time to renew, given the measured stalls and round trips. ``ttl_s`` is
-    the suggestion: ``least_s`` rounded up, and kept within the backend's limits.
+    ``least_s`` is the shortest lease that can be renewed in time despite those delays. ``ttl_s`` is the suggestion:
+    ``least_s`` rounded up, within the backend's limits.
     """
 
     ttl_s: float
@@ -52,8 +52,8 @@ class TtlSuggestion(NamedTuple):
     """How many seconds a lease must last to survive a server failover. None if no automatic failover is known."""
 
     def in_words(self) -> str:
-        """Return the formula, with the measured values filled in, from which the minimum
-        lease length was calculated.
+        """Return a line of text that shows how the shortest safe lease length was calculated from process
+        pauses and network round trips.
         """
         parts = {
             "a pause of the client": self.pause_s,
@@ -88,11 +88,11 @@ def suggest(
 
 
 def judge(ttl_s: float, suggestion: TtlSuggestion, least_ttl_s: float, most_ttl_s: float | None) -> list[Finding]:
-    """Return `holdfast doctor`'s findings on the lease length ``ttl_s``: whether it is long enough, and
-    whether the engine allows it.
+    """Check that a lease of ``ttl_s`` seconds is long enough to be renewed in time, and that the backend
+    allows it. Return the findings.
 
-    ``suggestion`` is derived from measured pauses and round trips. ``least_ttl_s`` and
-    ``most_ttl_s`` are the engine's limits.
+    ``suggestion`` is the recommended lease length for this machine and network. ``least_ttl_s`` and
+    ``most_ttl_s`` are the backend's limits.
     """
     check, found = "ttl", list[Finding]()
     if ttl_s < least_ttl_s or (most_ttl_s is not None and ttl_s > most_ttl_s):

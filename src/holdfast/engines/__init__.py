@@ -180,7 +180,9 @@ def engine_for(target: Any, namespace: str = "") -> Engine:
 
 
 def _load(engine: str, module: str = "") -> Any:
-    """Import the module of an engine, or raise `Unsupported` if its client library is missing."""
+    """Import the module for the backend named ``engine``, such as "redis". Raise `Unsupported` if its
+    client library is not installed.
+    """
     try:
         return importlib.import_module(f".{module or f'{engine}.engine'}", __name__)
     except ModuleNotFoundError as error:

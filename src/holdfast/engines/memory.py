@@ -182,9 +182,10 @@ _shared: dict[tuple[str, str], MemoryEngine] = {}
 
 
 def shared(name: str, namespace: str) -> MemoryEngine:
-    """Return the engine for ``memory://name``. Each call with the same name returns the same engine.
+    """Return the in-memory backend for the URL ``memory://name``. Calls with the same name and namespace share one
+    backend, and so see the same locks.
 
-    Without a name, each call returns a new engine.
+    If ``name`` is empty, each call returns a new backend.
     """
     if not name:
         return MemoryEngine(tombstones=False)

@@ -47,8 +47,8 @@ class _Cell:
 
 
 class MemoryState:
-    """The data of the in-memory engine: the queues of its locks, elections and groups, and the values
-    that locks protect (cells).
+    """All the data of the in-memory backend, such as who holds or waits for each lock, and the
+    values that clients have stored.
     """
 
     # Callers must hold the mutex `self.lock` while they call any method.
@@ -65,15 +65,15 @@ class MemoryState:
     ) -> None:
         # The clock by which leases expire, in seconds.
         self.clock = clock
-        # How long to remember a released lock request, in order to refuse late copies of it. Only tests that delay or
-        # duplicate requests need this.
+        # For how many seconds a release is remembered, so that a delayed "acquire" request cannot take the lock again.
+        # Only tests that delay or duplicate requests need this.
         self.tombstone_s = TOMBSTONE_S if tombstones else 0.0
-        # The clock from which new fencing tokens are derived, in microseconds.
+        # A function that returns the current time in microseconds. New fencing tokens are based on this timestamp.
         self.tokens_us = tokens_us
         self.identity = f"memory:{os.urandom(8).hex()}"
         self.lock = threading.RLock()
-        # This counts the calls to the engine, to detect reentrant ones. If the count changes during an operation, a
-        # signal handler has interrupted it and used the engine, so the operation starts over.
+        # Counts the operations started on this object. A signal handler may run an operation in the middle of another.
+        # The interrupted one notices that the count has changed, and starts over.
         self.calls = 0
         self.queues: dict[str, ClaimQueue] = {}
         self.last_token = 0
@@ -100,14 +100,14 @@ class MemoryState:
             try:
                 reply = operate(change)
             except Misuse as error:
-                # Do not raise the error yet. The queue must be saved first, because this update may already have
-                # removed expired entries from it.
+                # Raise the error later, after the lock's queue has been saved. Expired entries may already have been
+                # removed from the queue, and that change must not be lost.
                 reply = error
             after, token, buried = change.after, change.last_token, change.tombstones.get(claim_id)
             if self.calls != calls:
                 continue
-            # CPython runs signal handlers only at function calls and between loop iterations. The updates below have
-            # neither, so no handler can change the state between the check above and their end.
+            # No signal handler can interrupt the following updates. CPython runs handlers only at function calls and
+            # between loop iterations, and these statements contain no calls or loops.
             self.last_token = token
             if buried is not None:
                 self.tombstones[key] = buried

@@ -55,9 +55,11 @@ class Event(NamedTuple):
     Each lifecycle has exactly one final event, unless the process dies first. A forked child reports no more events for
     the lifecycles that it inherits.
 
-    A sticky lock keeps its lease after a release, and reuses it for the next acquisition. Each acquisition still has
-    its own lifecycle, but they all report the same ``token`` and ``claim``. While an acquisition waits for another
-    thread or task of the same process, it has no request on the server yet.
+    A sticky lock reuses one lease for several acquisitions in a process. Each acquisition has its own lifecycle, but
+    all report the same fencing ``token`` and the same lock request, ``claim``.
+
+    A thread or task may wait for a sticky lock that its own process holds. Nothing is sent to the server for that wait,
+    so ``claim.id`` is empty in its events.
     """
 
     kind: str
@@ -98,8 +100,8 @@ It should return quickly. Errors that it raises are logged and ignored."""
 
 
 _ids = itertools.count(1)
-# The attribute ``postponed`` of this thread-local object holds the events that occur while the thread is running a
-# hook. They are delivered after that hook returns.
+# A user's monitoring callback can itself cause lease events, for example by releasing a lock. Such events wait in
+# `_this_thread.postponed` until the callback returns.
 _this_thread = threading.local()
 
 
@@ -119,8 +121,8 @@ class LeaseLife:
         self._hooks = hooks
         self._engine = engine
         self._now = now
-        # This is the start time of the current phase: first of the attempt to acquire the
-        # lease, and later of holding it.
+        # When the attempt to acquire the lock began. Once the lock is acquired, this is reset
+        # to the time of acquisition.
         self._since = now()
         self._reported: set[str] = set()
         self._is_over = False
@@ -128,19 +130,17 @@ class LeaseLife:
         self._delivering = threading.Lock()
 
     def step(self, kind: str, turnstile: Turnstile, claim: Claim, token: int, why: str = "") -> None:
-        """Report an event of this lease to the client's monitoring hooks.
+        """Report an event, such as "held" or "released", to the user's monitoring callbacks.
 
-        ``kind`` names the event, such as "held" or "released". ``turnstile`` is the lock, ``claim`` is the client's
-        request for it, and ``token`` is the fencing token. ``why`` is the reason for a failed renewal or a lost lease.
-
-        If another thread is already delivering this lease's events, the event is queued for that thread to deliver.
+        The arguments become the fields of the same names in an `Event`. The call may return before the event is
+        delivered, if another thread is busy delivering.
         """
         self._steps.append((kind, turnstile, claim, token, why))
         postponed: deque[LeaseLife] | None = getattr(_this_thread, "postponed", None)
         if postponed is not None:
-            # This call is nested in a hook (a monitoring callback) on the same thread: the hook itself
-            # caused this event, or a signal handler interrupted it. The hook may be holding locks, so
-            # postpone the event until it returns.
+            # This thread is already inside a monitoring callback, which may be holding locks. Deliver the new
+            # event after that callback returns. A callback gets here by causing an event, or by being
+            # interrupted by a signal handler.
             postponed.append(self)
             return
         postponed = _this_thread.postponed = deque[LeaseLife]((self,))
@@ -175,13 +175,13 @@ class LeaseLife:
                 log.exception("a hook raised an error while handling the event %s of %s", kind, turnstile.address)
 
     def _next_kind(self, kind: str) -> str:
-        """Return the name under which to report the lease event ``kind`` to the monitoring hooks, or '' to drop it.
+        """Return the event name to pass to the monitoring callbacks, or '' to drop a duplicate or out-of-order event.
 
-        Duplicate and out-of-order events are dropped. A final event is corrected to fit the earlier ones. For example,
-        "gave_up" means that the lock was never acquired, so after "held" it is reported as "released".
+        The name is usually ``kind`` itself. It differs if ``kind`` contradicts an earlier event: "gave_up" after
+        "held" becomes "released".
         """
-        # Several threads report the events of one lease, so events can be duplicated or contradict each other. For
-        # example, one thread may report that it got the lock just as another reports that it gave up waiting.
+        # Events come from several threads, so they can repeat or contradict each other. For example, one thread may see
+        # the lock granted just as another stops waiting for it.
         held = "held" in self._reported
         if self._is_over:
             return ""

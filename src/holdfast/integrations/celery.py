@@ -60,27 +60,26 @@ def locked(
 ) -> Callable[[Callable[P, R]], Callable[P, R | None]]:
     """Decorate the function of a Celery task, so that each run holds the lock ``name``. Put it below ``@app.task``.
 
-    ``{argument}`` in the name is replaced by the value of that argument.
+    ``{argument}`` in the name is replaced by the value of that argument. ``ttl_s`` is the length of the lease, as in
+    `LockOptions`. A task whose lease was lost fails with `LeaseLost`.
 
-    A task first waits up to ``timeout_s`` seconds for the lock. ``on_busy`` says what happens
-    if the lock is still taken:
+    ``on_busy`` says what a task does if the lock is taken:
 
     - ``retry`` (the default): Celery runs the task again after its ``default_retry_delay``, until the lock is free.
     - ``skip``: the task ends with the result None.
-    - ``wait``: the task fails with `AcquireTimeout`.
+    - ``wait``: the task blocks its worker until the lock is free.
 
-    Without ``timeout_s``, ``retry`` and ``skip`` do not wait at all, and ``wait`` waits in its worker without a limit.
+    ``timeout_s`` is how many seconds a task waits for the lock. With ``retry`` and ``skip``, the default is 0. With
+    ``wait``, the default is no limit, and a timeout raises `AcquireTimeout`.
 
-    With ``retry`` and ``wait``, the task also runs again later if the lock server cannot be reached. No retry by this
-    decorator counts towards the task's ``max_retries``.
+    Retries by this decorator never count towards the task's ``max_retries``.
 
-    Two kinds of call cannot be retried later. A task that Celery executes eagerly waits for the lock instead. A task
-    that you call as a plain function raises the error that prevented locking, such as `AcquireTimeout`.
+    Special cases:
 
-    ``ttl_s`` is the length of the lease, as in `LockOptions`. A task whose lease was lost fails with `LeaseLost`.
-
-    If a worker is killed, Celery may deliver its task again while the dead worker still holds the lock. Even with
-    ``skip``, that task waits until the old lease expires.
+    - If the lock server cannot be reached, ``retry`` and ``wait`` run the task again later.
+    - A task that Celery executes eagerly cannot be retried, so it waits for the lock instead.
+    - A task called as a plain function cannot be retried either. It raises the error, such as `AcquireTimeout`.
+    - A killed worker's task may be redelivered. It then waits for that worker's lease to expire, even with ``skip``.
     """
     if on_busy not in get_args(OnBusy):
         raise Misuse(f"on_busy must be 'retry', 'skip' or 'wait', not {on_busy!r}")
@@ -192,8 +191,8 @@ def _left_by_dead_worker(client: Client, name: str, task_id: str) -> float:
         return 0.0
     session = client.session
     found = drive(session.call(session.engine.look(Turnstile("lock", name, 1))))
-    # Return the time left on the lease. This assumes that the lock's holder is dead. A live holder would renew the
-    # lease and keep the lock for longer.
+    # Celery redelivers a task when its worker dies, and that worker's lock lasts until its lease expires. Return the
+    # time until then. If the worker is alive after all, it keeps the lock longer.
     return max((claim.remaining_s for claim in found.admitted if claim.payload == task_id.encode()), default=0.0)
 
 

@@ -110,10 +110,10 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         return super().apply_async(named, producer, advance, **options)
 
     def close(self) -> None:
-        """Stop sending tasks and give up the leadership, so that another scheduler takes over at once.
+        """Shut down this Celery beat scheduler and resign as leader, so that a standby takes over at once.
 
-        Celery may call this from a signal handler in the middle of `tick`. Such a call keeps the leadership. Celery
-        calls `close` a second time after `tick` has returned, and that call gives it up.
+        Celery may call this from a signal handler while `tick` is still sending tasks. Resigning is then left to
+        Celery's second call, after `tick` has returned.
         """
         super().close()
         if not self._ticking and self._leadership is not None:
@@ -138,7 +138,9 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         return self._leadership is not None and self._leadership.is_leader
 
     def _campaign(self) -> None:
-        """Wait until this scheduler is elected, and continue the schedule where the last leader stopped."""
+        """Wait until this Celery beat process is elected as the one that sends tasks. Then continue the schedule
+        where its predecessor stopped.
+        """
         log.info(
             "Celery beat is on standby, and sends no tasks until it wins the leader election %s", self._election.name
         )
@@ -147,8 +149,8 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         self._written = {name: (count, at) for name, (count, at) in json.loads(cell.value or b"{}").items()}
         for name, (count, at) in self._written.items():
             entry = self.schedule.get(name)
-            # Take over the run count and last run time that the previous leader stored. Skip this if the local count is
-            # higher, which means that this process sent the task but failed to store that fact.
+            # Restore this periodic task's run count and last run time from the server. If the local count is higher,
+            # keep the local values: this process ran the task but failed to save that.
             if entry is not None and count >= entry.total_run_count:
                 entry.total_run_count, entry.last_run_at = (
                     count,
@@ -158,8 +160,8 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         self._leadership, self._cell = leadership, cell
         if leadership.can_hand_over:
             leadership.on_hand_over(self._on_hand_over)
-        # Store the schedule at once, in case it has a newly added periodic task. Otherwise the next leader would not
-        # know when that task's first interval began.
+        # Save the schedule now, in case it has a new periodic task. That task's timer has just started, and a failover
+        # before the first save would restart it.
         self._write()
         log.info(
             "Celery beat has won the leader election %s, and now sends the scheduled tasks (fencing token %d)",

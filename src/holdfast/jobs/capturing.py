@@ -37,10 +37,10 @@ the thread checks whether it can exit.
 
 
 class CapturedStream:
-    """The captured stdout or stderr of one run of a job's command, kept in a temporary file.
+    """The stdout or stderr of a subprocess, captured in a temporary file to be printed later.
 
-    Output enters through the file descriptor ``entry``, which is passed to the command. ``printed`` is the number of
-    bytes that have already been printed.
+    The attribute ``entry`` is the file descriptor to give to the subprocess. ``printed`` counts the captured bytes
+    that have been printed so far.
     """
 
     def __init__(self, files: contextlib.ExitStack) -> None:
@@ -64,7 +64,7 @@ class CapturedStream:
             self._entry.close()
 
     def take(self) -> None:
-        """Copy the command's output that is waiting in the pipe to the temporary file, without blocking."""
+        """Move a subprocess's pending output from its pipe into `self.file`, without blocking."""
         for _ in range(PIPE_BYTES // PIECE_BYTES + 1):
             if self.pipe is None:
                 return

@@ -34,17 +34,17 @@ WINDOWS_BYTES = 32_000
 
 @dataclass(frozen=True)
 class JobCommand:
-    """The command that `holdfast each` runs for the items (input lines) of a job, with ``{}`` as their placeholder.
+    """A command template such as ``gzip {}``, which a batch job runs for its input lines, like xargs.
 
-    The field ``batch`` is the largest number of items for one run. An argument that is exactly ``{}`` is
-    replaced by these items, each as a separate argument. Inside a longer argument, ``{}`` is replaced by one
-    item, and ``batch`` must be 1.
+    A lone ``{}`` is replaced by up to ``batch`` lines, each as its own argument. A ``{}`` inside a longer argument
+    takes one line, and ``batch`` must be 1.
 
-    No shell is involved, so spaces and quotes in items are safe. A command such as ``sh -c 'gzip {}'`` is rewritten, so
-    that its shell does not run items as code.
+    Input lines are never run as shell code, not even with ``sh -c 'gzip {}'``. Spaces and quotes in them are safe.
 
-    If the field ``collect`` is true, the output is stored instead of printed. A batch must then print one line for each
-    item, in order. A command that runs longer than ``timeout_s`` is terminated, and counts as failed.
+    With ``collect``, the command's output is stored instead of printed. A command that gets several lines must then
+    print one line for each, in order.
+
+    A command that runs longer than ``timeout_s`` seconds is terminated, and counts as failed.
     """
 
     argv: tuple[str, ...]
@@ -92,10 +92,10 @@ class JobCommand:
 
     @cached_property
     def room(self) -> int:
-        """How many bytes of input items can be passed to one run of the command without exceeding the
-        system's limit on argument size.
+        """The number of bytes left on this command line for the arguments that replace ``{}``, given
+        the operating system's limit.
 
-        Each item takes up `ARGUMENT_BYTES` in addition to its text.
+        Each argument costs its length plus `ARGUMENT_BYTES`.
         """
         fixed = [os.fsencode(one) for one in self._protected[0] if one != "{}"]
         if os.name == "nt":
@@ -109,9 +109,10 @@ class JobCommand:
 
     @cached_property
     def inherited_files(self) -> tuple[int, ...]:
-        """The file descriptors that this process inherited from its shell, and passes on to the job's command.
+        """The file descriptors that this process inherited from its shell, and must pass on to its subprocesses.
 
-        For example, if the user wrote ``<(ls)`` in the command, the shell has opened a pipe for it.
+        For example, the shell turns ``<(ls)`` into a path like /dev/fd/63. A subprocess can read that path
+        only if it has descriptor 63.
         """
         return tuple(inherited_files())
 

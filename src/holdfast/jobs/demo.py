@@ -49,9 +49,9 @@ FREE_BATCHES = 3
 PATIENCE_S = 60.0
 """How long one step may take before the demo fails."""
 
-# The demo's workers run each batch through this shell script, which lets the demo hold them back. $0 is the demo's
-# folder, and $1 is the worker's number N. While the file gate.N exists, the worker pauses after its first few batches.
-# While slow.N exists, each batch takes an extra second.
+# In `holdfast demo`, workers hash files with this shell script. $0 is a control folder, and $1 is the worker's
+# number N. While the file gate.N exists there, the script blocks, except in its first few runs. While slow.N
+# exists, it takes an extra second.
 COMMAND = """
 home=$0 me=$1 n=0; shift
 echo >> "$home/runs.$me"
@@ -69,7 +69,7 @@ class DemoFailed(HoldfastError):
 
 @dataclass
 class DemoReport:
-    """The result of the demo, in which several workers compute the digests of many files."""
+    """The result of ``holdfast demo``, which has four workers hash files while it kills one and pauses another."""
 
     events: list[tuple[float, int, str]] = field(default_factory=list[tuple[float, int, str]])
     """The demo's timeline. Each entry is (seconds since the start, number of files hashed so far,
@@ -90,11 +90,13 @@ class DemoReport:
 
 
 def run(engine: str | None, tell: Callable[[float, int, str], None], spoil: bool = False) -> DemoReport:
-    """Run a demo that shows how a batch job survives one killed worker and one paused worker.
+    """Run ``holdfast demo``: a batch job that finishes correctly although one worker is killed and another is paused.
 
-    ``engine`` is the backend's URL; the default is an SQLite file in a temporary folder. ``tell`` is called with each
-    event when it happens. ``spoil`` makes one result wrong, to show that the checks find it. Raises `DemoFailed`,
-    `Unsupported` or `Unavailable`.
+    ``engine`` is the backend's URL, or None for a temporary SQLite file. Progress is reported by calling
+    ``tell(seconds, files_done, message)``. ``spoil`` corrupts one result on purpose, to show that the
+    final verification notices.
+
+    Raises `DemoFailed`, `Unsupported` or `Unavailable`.
     """
     if not hasattr(signal, "SIGSTOP") or shutil.which("sh") is None:
         raise Unsupported("the demo needs a system with SIGSTOP, to pause a process, and with a shell called sh")
@@ -123,10 +125,11 @@ def digests(files: Sequence[bytes]) -> dict[str, str]:
 def audit(
     expected: dict[str, str], records: Sequence[dict[str, Any]], workers: dict[int, dict[str, Any]]
 ) -> list[tuple[str, str, bool]]:
-    """Verify the results that the demo's job has recorded, for example that each file was hashed exactly once.
+    """Verify the outcome of ``holdfast demo``, in which several workers hash files. Return (requirement,
+    finding, passed) for each check.
 
-    Return a tuple for each check: what must be true, what was found, and whether the check passed. ``expected`` has the
-    correct digest of each file, and ``workers`` has the summary of each worker by its number.
+    ``expected`` maps each file to its correct hash. ``records`` are the stored results. ``workers`` maps each worker's
+    number to its final statistics.
     """
     seen = Counter(str(record["item"]) for record in records)
     once = sum(1 for file in expected if seen[file] == 1)
@@ -182,8 +185,8 @@ class _Demo:
 
         self._until(f"{PAUSE_AT:.0%} of the files are recorded", lambda: self._reached(PAUSE_AT))
         self._pause(self.workers[PAUSED])
-        # The worker's command blocks as long as the file `gate.N` exists. Delete it to let the command finish. The
-        # worker itself is paused, so it cannot record the result.
+        # Deleting this file unblocks the paused worker's subprocess, which then finishes hashing. The worker now has
+        # results that it cannot save until it is resumed, as the demo intends.
         (self.folder / f"gate.{PAUSED}").unlink()
         self.event(
             f"worker {PAUSED} is paused (SIGSTOP) with unsaved results, for longer than its lease of {TTL_S:g} s"
@@ -209,7 +212,9 @@ class _Demo:
         return self.report
 
     def event(self, what: str) -> None:
-        """Add an event to the report, and show it to the user."""
+        """Show the progress message ``what``, such as "worker 2 is killed", and add it to the
+        timeline of ``holdfast demo``.
+        """
         event = (monotonic() - self.started, self._count(), what)
         self.report.events.append(event)
         self.tell(*event)
@@ -256,15 +261,15 @@ class _Demo:
             return False
 
     def _count(self) -> int:
-        """Return how many files the demo's workers have hashed so far."""
+        """Return the progress of ``holdfast demo``, as the number of input files that have been processed."""
         state = self.records.state()
         return 0 if state is None else self.records.count(state).done
 
     def _all_at_work(self) -> bool:
-        """Return whether the demo can go on to kill one worker and pause another.
+        """Return whether ``holdfast demo`` is ready to kill one worker process and pause another.
 
-        All workers must have joined, and all input files must have been added to the job. The workers `KILLED` and
-        `PAUSED` must each be in the middle of a command.
+        All workers must have joined, all input must be uploaded, and the two victims must be
+        in the middle of their work.
         """
         state = self.records.state()
         return (
@@ -296,17 +301,19 @@ class _Demo:
         )
 
     def _summary(self, number: int, worker: subprocess.Popen[bytes]) -> dict[str, Any]:
-        """Return the summary that a worker printed, with its process id and exit code."""
+        """Return the statistics that a worker process of ``holdfast demo`` printed at exit, plus
+        its process id and exit code.
+        """
         process: dict[str, Any] = {"pid": worker.pid, "code": worker.returncode}
         printed = (self.folder / f"out.{number}").read_text()
         return process | (json.loads(printed) if printed else {})
 
     def _spoil(self) -> None:
-        """Corrupt one of the file digests that the demo's workers have stored, to show that the demo's final
-        check detects a wrong result.
+        """Overwrite one stored result of ``holdfast demo`` with a wrong value, to show that the
+        final verification notices.
         """
-        # The job's results are split into partitions, and only a partition's owner may write to it. So join the job as
-        # a worker, and wait to own them all.
+        # Only the worker that owns a partition may change its stored results. So join as a worker. The others have
+        # exited, so this process will be assigned every partition.
         state = self.records.existing_state()
         with self.records.members(state).join() as share:
             self._until("this process owns all partitions", lambda: len(share.owned) == state.partitions)

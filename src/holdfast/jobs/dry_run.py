@@ -18,11 +18,11 @@ from .state import JobCounters, JobState
 def planned_commands(
     records: JobRecords, command: JobCommand, settings: JobSettings, given: JobInput
 ) -> Iterator[list[bytes]]:
-    """Yield the command lines that ``holdfast each`` would run for the input ``given`` if no other process worked on
-    the job. This is a dry run, and changes nothing.
+    """Yield the command lines that a batch job would run, without running or changing anything.
+    This implements ``--dry-run``.
 
-    The input must have been read to its end. Raises `Misuse` if an item cannot be run, or if
-    ``settings`` conflict with the job.
+    ``given`` holds the job's input lines, and must be complete. Assume that no other process shares the work. Raises
+    `Misuse` if a line cannot be passed to the command, or if ``settings`` contradict the job's stored settings.
     """
     for items in _planned_items(records, command, settings, given):
         waiting = deque(items)
@@ -37,10 +37,10 @@ def planned_commands(
 def _planned_items(
     records: JobRecords, command: JobCommand, settings: JobSettings, given: JobInput
 ) -> Iterator[Iterable[JobItem]]:
-    """Yield the input items that a batch job has yet to process, for ``--dry-run``.
+    """Yield the input lines that a batch job has yet to process, for ``--dry-run``.
 
-    The items are yielded in groups. Items of one group may be passed to the job's command together, but items
-    of different groups may not.
+    The lines come in groups, at most one partition's worth in each. A real run never mixes partitions in one command
+    line, so the dry run must not either.
     """
     state = records.state()
     job = None if state is None else records.count(state)
@@ -59,10 +59,10 @@ def _planned_items(
 def _left(
     records: JobRecords, state: JobState, job: JobCounters, partition: int, retry_dead: bool, given: JobInput
 ) -> Iterator[JobItem]:
-    """Yield the items of one partition that the job still has to run.
+    """Yield the input lines that a batch job has yet to process in one ``partition`` of its work.
 
-    These are the stored items that have neither succeeded nor failed permanently, followed by the items of the input
-    ``given`` that are not stored yet. With ``retry_dead``, permanently failed items are included.
+    Unfinished lines on the server come first, then new lines from the local input ``given``. Lines that have failed
+    permanently are included only with ``retry_dead``.
     """
     known: list[bytes] = []
     counters = job.counters[partition]

@@ -14,11 +14,10 @@ from .state import JobState
 
 
 class ItemAction(Enum):
-    """What to do with an item of a batch job: run it, wait, or leave it out.
+    """What a batch job does with one of its input lines.
 
-    `WAIT` and `LEAVE_OUT` apply only to items that failed in an earlier run. Such an item is retried only if
-    the user supplies it again. `WAIT` means that the new input is still being read. `LEAVE_OUT` means that the
-    item was not in the new input.
+    A line is normally `RUN`. When the user reruns a job, a line that failed last time must `WAIT` until all input is
+    read. If the user has removed it from the input, the result is `LEAVE_OUT`.
     """
 
     RUN = 1
@@ -27,10 +26,10 @@ class ItemAction(Enum):
 
 
 class EarlierFailures:
-    """The policy that decides whether to retry an item that failed in an earlier run of a batch job.
+    """The retry policy for input lines that failed in an earlier run of a batch job.
 
-    The item is retried only if it is also in the current run's input. Any of the job's processes may supply it. So the
-    decision is postponed until every process has read all of its input.
+    A failed line is retried if the user submits it again, and skipped otherwise. That is known only after all worker
+    processes have read their input.
     """
 
     def __init__(self) -> None:
@@ -46,37 +45,32 @@ class EarlierFailures:
 
     @property
     def are_decided(self) -> bool:
-        """Whether the batch job knows which of its previously failed items to retry, and which to skip.
+        """Whether it is known yet which failed work items a rerun of a batch job will retry.
 
-        That depends on the job's input. So it is False while any process is still adding input, and True
-        once `decide` has been called.
+        It retries those that the user submits again, so this is False until all submissions are in.
         """
         return self._unlisted is not None
 
     def wait(self) -> None:
-        """Postpone the choice between retrying and skipping the batch job's previously failed
-        items, until `decide` is called.
+        """Put the failed work items from a batch job's earlier runs on hold. This method does not block.
 
-        Call this while any process is still adding input. A failed item is retried only if the user supplies it again,
-        and that is not known until the input is complete.
+        Call it while the user is still submitting items, because only resubmitted ones are to be retried.
         """
         self._unlisted = None
 
     def decide(self, notes: JobNotes, state: JobState) -> None:
-        """Decide to skip the previously failed items that the user has removed from a batch job's
-        input, and to retry the others.
+        """Load the final list of failed work items that a rerun of a batch job will skip, because the
+        user did not resubmit them.
 
-        Call this once all processes have finished adding their input. They save the ids of the removed items on the
-        server, and ``notes`` is that saved data. ``state`` is the job's current state. It is used to ignore ids
-        that an earlier run saved.
+        Call this once all submissions are in. ``notes`` contains the list, and ``state`` identifies the current run.
         """
         self._unlisted = notes.left_out(state)
 
     def action(self, item: JobItem) -> ItemAction:
-        """Return what to do with a batch job's ``item``: `RUN`, `WAIT` or `LEAVE_OUT`.
+        """Return whether to run ``item``, one work item of a batch job: `RUN`, `WAIT` or `LEAVE_OUT`.
 
-        An item that has never failed gets `RUN`. An item that failed earlier is retried only if the user supplies it
-        again. Such an item gets `WAIT` until the input is complete, and then `RUN` or `LEAVE_OUT`.
+        A item that failed in an earlier run is run only if the user has resubmitted it. Until that is known, the answer
+        is `WAIT`. All other items get `RUN`.
         """
         if self._notes is None or not (item.failed or item.id in self._notes.failed):
             return ItemAction.RUN

@@ -58,7 +58,9 @@ class JobItem(NamedTuple):
 
     @property
     def text(self) -> str:
-        """The line as text. Bytes that are not UTF-8 become lone surrogates, as in Python's file names."""
+        """This work item's input line, decoded as UTF-8. Invalid bytes become lone surrogates,
+        as in Python's file names.
+        """
         return self.line.decode(errors="surrogateescape")
 
     def to_dict(self) -> dict[str, Any]:
@@ -72,16 +74,15 @@ def identity(line: bytes, occurrence: int) -> bytes:
     """Return the 16-byte id of a job's item: a hash of its input line and of ``occurrence``, which
     numbers duplicates of that line.
     """
-    # The hashed text is the number, a space, and the line. A number contains no space, so two different items
-    # never produce the same text.
+    # `occurrence` contains no space, so different (occurrence, line) pairs never give the same input to the hash.
     return blake2b(b"%d %s" % (occurrence, line), digest_size=16).digest()
 
 
 def item(line: bytes, occurrence: int, block: int = 0) -> JobItem:
-    """Create the `JobItem` (unit of work) for a line of a job's input.
+    """Create the work item for one input ``line`` of a batch job.
 
-    ``occurrence`` tells identical lines apart: it is 1 for the first, 2 for the second, and so on. Items are stored in
-    numbered groups, and ``block`` is the number of this item's group.
+    ``occurrence`` is 1 for the first copy of that line, 2 for the second, and so on. ``block`` is the number of the
+    chunk in which the server stores the item.
     """
     return JobItem(identity(line, occurrence).hex(), line, occurrence, block)
 
@@ -98,7 +99,9 @@ def check_line(line: bytes, number: int) -> None:
 
 
 def id_range(partition: int, partitions: int) -> tuple[bytes, bytes]:
-    """Return the lowest and the highest item id that belong to a partition. All partitions get equal ranges."""
+    """Split the space of 128-bit ids into ``partitions`` equal ranges, and return the first and last id of
+    range number ``partition``.
+    """
     first, end = (-(-(number << 128) // partitions) for number in (partition, partition + 1))
     return first.to_bytes(16, "big"), (end - 1).to_bytes(16, "big")
 
@@ -110,8 +113,8 @@ class InputFingerprint(NamedTuple):
     digest: int = 0
 
     def plus(self, ids: Iterable[bytes]) -> InputFingerprint:
-        """Return a new fingerprint (item count and digest) that covers the items of this fingerprint plus the
-        items with the given ``ids``.
+        """Return a copy of this fingerprint with ``ids`` added. A fingerprint is a count and a checksum, used to
+        compare sets of ids cheaply.
         """
         items, digest = self
         for id in ids:
@@ -133,7 +136,8 @@ def take_batch(waiting: deque[JobItem], count: int, room: int) -> list[JobItem]:
     return items
 
 
-# The following functions deal with blocks, the groups in which a job's items are stored.
+# A batch job's input lines are stored on the server in chunks called blocks. The following functions
+# build, encode and decode them.
 
 
 def grouped(things: Iterable[T], size: Callable[[T], int], most: int = BLOCK_ITEMS) -> Iterator[list[T]]:
@@ -155,15 +159,15 @@ def grouped(things: Iterable[T], size: Callable[[T], int], most: int = BLOCK_ITE
 
 
 def blocks(items: Iterable[JobItem]) -> Iterator[list[JobItem]]:
-    """Split a job's items into blocks, each small enough to be stored on the engine in one request."""
+    """Split a batch job's input lines into lists that are each small enough to upload in one request."""
     return grouped(items, lambda one: len(one.line))
 
 
 def pack(items: Sequence[JobItem]) -> bytes:
-    """Encode a job's items for storage, one on each line. Each line begins with the item's ``occurrence``, the number
-    that tells identical input lines apart.
+    """Encode input lines of a batch job as bytes, for storage on the server.
 
-    If any item contains a newline, the items are separated by NUL bytes instead.
+    Each record has a counter for duplicates in front: the second "a.txt" becomes "2 a.txt". Records are separated by
+    newlines, or by NUL bytes if any contains a newline.
     """
     packed = [b"%d %s" % (one.occurrence, one.line) for one in items]
     if any(b"\n" in one.line for one in items):
@@ -172,9 +176,9 @@ def pack(items: Sequence[JobItem]) -> bytes:
 
 
 def unpack(data: bytes, block: int) -> list[JobItem]:
-    """Decode a stored group of job items that `pack` encoded.
+    """Decode a stored chunk of a batch job's input lines. This is the reverse of `pack`.
 
-    ``block`` is the number of the group. It is not part of ``data``, and is copied into each returned item.
+    ``block`` is the chunk's number, which is copied into each returned item.
     """
     found: list[JobItem] = []
     for packed in data.split(b"\0")[1:] if data.startswith(NEWER_BLOCK) else data.split(b"\n"):

@@ -19,9 +19,9 @@ from .waiting import wait_for_others
 
 
 class JobCheck:
-    """Finds out whether a batch job has items to run, before this process joins the job.
+    """A start-up check for a worker process: does the shared batch job have any work left?
 
-    If there are none, it can wait for another process to add some. ``settings.wait_s`` limits that wait.
+    If not, the check can wait up to ``settings.wait_s`` seconds for another process to submit work.
     """
 
     def __init__(
@@ -48,8 +48,8 @@ class JobCheck:
         self._seen: JobState | None = None
 
     def has_work(self) -> bool:
-        """Return whether the batch job has items left to run. If not, the reason is recorded in the
-        job's summary for the user.
+        """Return whether a batch job has work left for this process. If not, note why in the report
+        that the user sees at exit.
         """
         if self._is_interrupted():
             return False
@@ -62,9 +62,8 @@ class JobCheck:
         return not is_idle
 
     def _is_idle(self) -> bool:
-        """Return whether this process has nothing to do for the batch job.
-
-        That takes two things: the job has no items left to run, and this process brings no new ones.
+        """Return whether a batch job has no work left, either on the server or in the input that the
+        user gave to this process.
         """
         state = self._seen = self._records.state()
         if state is None:
@@ -85,18 +84,17 @@ class JobCheck:
         return True
 
     def _input_has_skipped_items(self) -> bool:
-        """Return whether this process's input contains an item that the batch job skipped earlier.
+        """Return whether the user has resubmitted a work item that a batch job had dropped.
 
-        For example: an item fails in run 1. The user leaves it out of run 2, so the job marks it as skipped. If the
-        user supplies it again in run 3, this returns True.
+        A job drops a failed item when the user reruns the job without that item.
         """
         return self._given.is_complete and any(
             record["attempts"] == 0 and self._given.has(one.id) for one, record in dead_items(self._records)
         )
 
     def _wait(self) -> bool:
-        """Wait for another process to add items to the job. Return whether there are items to run, or
-        False if none arrive in time.
+        """Wait for another process to submit work to this batch job. Return True if there is work to do, and False on a
+        timeout or if others have already done it.
         """
         until = monotonic() + self._settings.wait_s
         if self._settings.wait_s > 0:
@@ -108,14 +106,14 @@ class JobCheck:
             if not self._is_idle():
                 return True
             if self._summary.status != "nothing to do":
-                # The items that this process was waiting for have arrived, but other processes have already run them
-                # all. There is nothing left to wait for.
+                # The status has changed from "the batch job is empty" to "it has finished". So work was submitted, and
+                # other processes have already done it all. Stop waiting.
                 break
         return False
 
     def report_finished(self, state: JobState, counters: JobCounters) -> None:
-        """Fill in the summary shown to the user for a job that had already finished, with an
-        explanation of why nothing was run.
+        """Fill in the report that the user sees at exit, for a batch job that was already finished. It
+        explains why nothing was run.
         """
         summary = self._summary
         summary.status = "finished before" if counters.items else "nothing to do"

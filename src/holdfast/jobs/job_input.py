@@ -28,19 +28,19 @@ CREATE TABLE fresh (id BLOB PRIMARY KEY) WITHOUT ROWID
 
 
 class JobInput:
-    """The work items that one process contributes to a shared batch job, buffered in a temporary file.
+    """The input lines that one process submits to a batch job, buffered in a temporary file. Each
+    non-empty line is one work item.
 
-    ``lines`` are the items, without their line ends. Empty lines are ignored. If ``is_complete`` is False, another
-    thread may `add` more items until it calls `finish`.
+    Pass ``lines`` without line ends. To stream the input, pass ``is_complete=False``, then call `add` and
+    finally `finish` from any thread.
 
-    The file is a temporary SQLite database, so the environment variables SQLITE_TMPDIR and TMPDIR choose its folder. It
-    is deleted when this object is garbage-collected or the process ends.
-
-    Raises `Misuse` if a line is not a valid item, and `HoldfastError` if the file cannot be written.
+    Raises `Misuse` for an invalid line, and `HoldfastError` if the file cannot be written.
     """
 
     def __init__(self, lines: Iterable[bytes] = (), *, is_complete: bool = True) -> None:
         self._changed = threading.Condition(threading.RLock())
+        # The empty name makes SQLite use a temporary file, in the folder given by SQLITE_TMPDIR or TMPDIR. The file is
+        # deleted when this object is garbage-collected or the process ends.
         self._db = sqlite3.connect("", isolation_level=None, check_same_thread=False)
         for setting in ("journal_mode = OFF", "synchronous = OFF", "temp_store = FILE", f"cache_size = -{CACHE_KIB}"):
             self._db.execute(f"PRAGMA {setting}")
@@ -49,8 +49,7 @@ class JobInput:
         self._fingerprints: list[InputFingerprint] = []
         self._lines = 0  # how many lines were read, empty ones included
         self._items = 0
-        # Whether the temporary table "fresh", which lists the items not yet sent to the
-        # engine, is being kept up to date.
+        # Whether to list each new input line in the SQLite table "fresh", the backlog of lines to upload to the server.
         self._tracks = False
         self._complete = False
         self._error: BaseException | None = None
@@ -58,11 +57,12 @@ class JobInput:
         if is_complete:
             self.finish()
 
-    # The following methods are used while the input is still being read.
+    # The following methods fill this buffer with a batch job's input lines, as they are read.
 
     def add(self, lines: Iterable[bytes]) -> None:
-        """Add each non-empty input line as an item of the job. Raises `Misuse` if a line is too long, and
-        `HoldfastError` if the temporary file cannot be written.
+        """Append ``lines`` to this on-disk buffer of a batch job's input. Empty lines are ignored.
+
+        Raises `Misuse` if a line is too long, and `HoldfastError` if the buffer cannot be written.
         """
         add = "INSERT OR IGNORE INTO item VALUES (?, ?, ?, ?)"
         repeat = "INSERT INTO repeated VALUES (?, 2) ON CONFLICT (line) DO UPDATE SET times = times + 1"
@@ -83,8 +83,9 @@ class JobInput:
                     execute("INSERT INTO fresh SELECT ?1 WHERE NOT EXISTS (SELECT 1 FROM known WHERE id = ?1)", (id,))
 
     def finish(self, error: BaseException | None = None) -> None:
-        """Mark the job's input as complete. ``error`` is the exception that kept it from
-        being read to the end, if any.
+        """Declare that no more lines will be added to this buffer.
+
+        If reading the lines failed, pass the exception as ``error``. It is raised in the threads that use the buffer.
         """
         with self._changed:
             self._complete, self._error = True, error
@@ -92,8 +93,8 @@ class JobInput:
 
     @contextlib.contextmanager
     def _writing(self) -> Generator[Callable[..., sqlite3.Cursor]]:
-        """Run the ``with`` block as one transaction on the temporary SQLite file that buffers the job's input. Other
-        threads are locked out meanwhile. Yields the function that executes SQL.
+        """Run the ``with`` block as one transaction on this object's SQLite database, with other threads locked out.
+        Yields the function that executes SQL.
         """
         try:
             with self._changed:
@@ -108,32 +109,33 @@ class JobInput:
                 f"the input cannot be written to a temporary file: {error}; set TMPDIR to use another folder"
             ) from error
 
-    # The following methods report how much of the input has arrived.
+    # The following methods let other threads check, or wait for, the progress of the thread that reads
+    # a batch job's input lines.
 
     def __bool__(self) -> bool:
-        """Return whether at least one item has been read from the job's input so far."""
+        """Return whether this buffer has any input lines yet."""
         return self._items > 0
 
     def __len__(self) -> int:
-        """Return how many items have been read from the job's input so far."""
+        """Return the number of non-empty lines that have been added to this buffer."""
         return self._items
 
     @property
     def is_complete(self) -> bool:
-        """Whether the job's input has been read to its end. If reading it failed, that error is raised."""
+        """Whether all lines have been added to this buffer. If reading them failed, that error is raised instead."""
         with self._changed:
             if self._error is not None:
                 raise self._error
             return self._complete
 
     def wait_for_items(self, timeout_s: float) -> bool:
-        """Wait until the first item has been read from the job's input, or the input has ended. Return False if
+        """Wait until this buffer has its first line, or until it is clear that none will come. Return False if
         ``timeout_s`` seconds pass first.
         """
         return self._wait(lambda: self._items > 0 or self.is_complete, timeout_s)
 
     def wait_until_complete(self, timeout_s: float) -> bool:
-        """Wait until the job's input has been read to its end. Return False if ``timeout_s`` seconds pass first."""
+        """Wait until all lines have been added to this buffer. Return False if ``timeout_s`` seconds pass first."""
         return self._wait(lambda: self.is_complete, timeout_s)
 
     def _wait(self, condition: Callable[[], bool], timeout_s: float) -> bool:
@@ -147,24 +149,23 @@ class JobInput:
             return True
 
     def has(self, id: str) -> bool:
-        """Return whether the input read so far contains an item with this id."""
+        """Return whether this buffer contains a line with the given ``id``, a hash in hexadecimal."""
         return self.position(id) is not None
 
     def position(self, id: str) -> int | None:
-        """Return the index of an item among this process's input items, counted from 0. Return None
-        if no item has this ``id``.
+        """Return the position, counted from 0, of the buffered line with the given ``id``. Return
+        None if there is no such line.
         """
         with self._changed:
             row = self._db.execute("SELECT position FROM item WHERE id = ?", (bytes.fromhex(id),)).fetchone()
         return None if row is None else row[0]
 
-    # The following methods work on all items at once, and are for use after the whole input has been read.
+    # The following methods go through all buffered lines. Call them only after the last line has been added.
 
     def fingerprints(self, partitions: int) -> list[InputFingerprint]:
-        """Return a fingerprint of this process's input items for each partition of the batch job.
+        """Split the buffered lines by id into ``partitions`` ranges, and return a fingerprint for each range.
 
-        ``partitions`` is the number of partitions. A fingerprint consists of the number of items in the partition,
-        and a digest of their ids.
+        A fingerprint is the number of lines and a checksum of their ids.
         """
         if len(self._fingerprints) != partitions:
             self._fingerprints = [
@@ -177,9 +178,9 @@ class JobInput:
         return (row[0] for row in rows)
 
     def items_except(self, known: Iterable[bytes], partition: int, partitions: int) -> Iterator[JobItem]:
-        """Return the input items that belong to ``partition``, except those whose ids are in ``known``.
+        """Return the buffered lines of one partition, except those whose ids are in ``known``.
 
-        ``partitions`` is the total number of partitions into which the job's items are divided.
+        Lines are split by id into ``partitions`` equal ranges, and ``partition`` is the number of the range to return.
         """
         ids = [(id,) for id in known]
         with self._writing():
@@ -192,7 +193,7 @@ class JobInput:
         return _as_items(rows)
 
     def in_order(self) -> Iterator[JobItem]:
-        """Iterate over the batch job's items that this process has read from its input, in their original order."""
+        """Iterate over the buffered lines in the order in which they were added."""
         rows = self._rows("SELECT id, line, occurrence FROM item ORDER BY position", ())
         return _as_items(rows)
 
@@ -206,14 +207,12 @@ class JobInput:
                 return
             yield from rows
 
-    # The methods below track which of a batch job's input items have been uploaded to the server. This lets the upload
-    # begin while input is still being read.
+    # The following methods track which buffered lines have been uploaded to the server. This lets the upload begin
+    # before the last line is read.
 
     def unpublished(self, partitions: int) -> list[int]:
-        """Return the numbers of the job's partitions that still have input items to upload to the server.
-
-        ``partitions`` is the total number of partitions. An item counts as uploaded once
-        `mark_published` has been called for it.
+        """Split the buffered lines by id into ``partitions`` ranges. Return the numbers of the ranges that have lines
+        not yet uploaded (published) to the server.
         """
         with self._writing() as execute:
             if not self._tracks:
@@ -225,10 +224,9 @@ class JobInput:
             return [one for one in range(partitions) if execute(query, id_range(one, partitions)).fetchone()]
 
     def next_block(self, partition: int, partitions: int) -> list[JobItem]:
-        """Return the next group of input items to upload to the server for one ``partition`` of a batch job.
+        """Return the next chunk of buffered lines to upload, or an empty list if none are left.
 
-        ``partitions`` is the total number of partitions. Return an empty list if the partition
-        has nothing left to upload.
+        Lines are split by id into ``partitions`` equal ranges. Only those in range number ``partition`` are considered.
         """
         with self._changed:
             rows = self._db.execute(
@@ -240,9 +238,8 @@ class JobInput:
         return []
 
     def mark_published(self, items: Sequence[JobItem]) -> None:
-        """Record that these input items are now on the server, so that they are not uploaded again.
-
-        It does not matter whether this process or another one uploaded them.
+        """Mark ``items``, input lines of a batch job, as uploaded, so that this process does not upload them again.
+        Another process may have done the upload.
         """
         ids = [(bytes.fromhex(one.id),) for one in items]
         with self._writing():
@@ -259,7 +256,7 @@ class JobInput:
 
 
 def _as_items(rows: Iterable[tuple[Any, ...]]) -> Iterator[JobItem]:
-    """Convert ``(id, input line, occurrence)`` rows to `JobItem` objects. ``occurrence`` numbers the repeats of a line
-    that appears more than once in the job's input.
+    """Convert SQLite rows of ``(id, line, occurrence)`` to `JobItem` objects. ``occurrence`` is 1 for the first copy of
+    a line, 2 for the second, and so on.
     """
     return (JobItem(id.hex(), line, occurrence) for id, line, occurrence in rows)

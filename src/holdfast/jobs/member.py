@@ -50,11 +50,14 @@ another process. This is practically unlimited, since a command may take days.
 
 
 class JobMember:
-    """One of the processes that share a batch job. It runs the job's command for its share of the items, until
-    the whole job is finished.
+    """One worker process of a batch job, which is like xargs spread over several machines. It runs ``command`` for
+    its share of the input lines.
 
-    The callback ``tell`` receives a line of text about each failure or outage, and the callback ``show`` receives the
-    job's progress. If no ``printer`` is given, the command writes directly to this process's output.
+    ``tell`` is called with a message about each failure or outage.
+
+    ``show`` is called with the job's progress.
+
+    ``printer`` prints the command's output. Without one, the command writes directly to this process's output.
     """
 
     def __init__(
@@ -79,11 +82,13 @@ class JobMember:
         self._signal = 0
         self._error: BaseException | None = None
         self._printer = printer
-        self._counters: JobCounters | None = None  # This is the job's progress as it was last read from the engine.
-        # This caches the job's progress counters, so that finished partitions need not be read again. It is None while
-        # any process is adding items, because a finished partition could then get new work.
+        self._counters: JobCounters | None = None  # The batch job's latest progress counters from the server.
+        # Earlier progress counters, kept to avoid re-reading the parts of the batch job that are finished. This is None
+        # while work is still being submitted, since no part is finished for good then.
         self._known: JobCounters | None = None
-        self._most_items = 0  # the largest number of items that the engine has reported for this job
+        # The highest count of work items that the server has ever reported. A lower count later
+        # means that it has lost data.
+        self._most_items = 0
         self._summary = JobSummary(records.job, "finished", member=owner)
         self._partitions = OwnedPartitions(records, owner)
         wake = partial(self._wake.put, None)
@@ -92,8 +97,7 @@ class JobMember:
         self._check = JobCheck(records, command, settings, given, self._summary, self._wake, self._is_interrupted, tell)
 
     def interrupt(self, signum: int = signal.SIGINT) -> None:
-        """Stop working on the batch job, and send SIGTERM to the commands that this process is running for it. A second
-        call kills those commands.
+        """Make this worker process stop, and send SIGTERM to its running subprocesses. A second call kills them.
 
         This method is safe to call from a signal handler.
         """
@@ -105,10 +109,11 @@ class JobMember:
         self._wake.put(None)
 
     def run(self) -> JobSummary:
-        """Take part in the job until it is finished or stopped, or until `interrupt` is called.
+        """Work on a shared batch job until it is finished or stopped, or until `interrupt` is called. Return
+        a report of what was done.
 
-        Returns a summary. Raises `CannotStart` if the command cannot be started, `Misuse` for settings that do not
-        fit the job, and `Unavailable` if the engine does not answer for a minute.
+        Raises `CannotStart` if the user's program cannot be started, and `Misuse` if the settings do not fit the job.
+        Raises `Unavailable` if the server does not answer for a minute.
         """
         started = monotonic()
         self._command.check()
@@ -129,16 +134,17 @@ class JobMember:
     def _is_interrupted(self) -> bool:
         return self._signal != 0
 
-    # The following methods run while this process is working on the batch job together with other processes.
+    # The following methods cover a worker process's time in a shared batch job, from joining to leaving.
 
     def _take_part(self) -> None:
-        """Join the batch job, run the threads that upload input and execute commands until this process has nothing
-        left to do, and then leave the job.
+        """Join a shared batch job as a worker, work until nothing is left to do, and leave.
+
+        One thread uploads this process's input lines to the server, while others run the user's command on them.
         """
         with contextlib.ExitStack() as stack:
             if self._given:
-                # Announce that this process has items to add, so that the job's other processes do not consider the job
-                # finished before those items are stored.
+                # Tell the other worker processes that this one has work to submit. Otherwise they might declare the
+                # batch job finished before that work arrives.
                 stack.enter_context(self._publisher.announced())
             self._partitions.state, share = self._records.enter(
                 self._settings.partitions,
@@ -158,7 +164,8 @@ class JobMember:
         try:
             before = self._count(None)
             self._summary.done_before = before.done
-            # True if any item failed in an earlier run, even if it is about to be retried.
+            # Note whether any work item failed the last time this batch job was run. Tasks that are
+            # about to be retried count too.
             self._publisher.had_dead = any(one.failed for one in before.counters)
             notes = self._records.notes(self._partitions.state)
             self._runner.earlier.load(notes)
@@ -172,29 +179,28 @@ class JobMember:
             self._follow()
             if self._summary.status == "failed":
                 self._note_failures()
-                # Mark the job as stopped on the engine right away, so that the other processes need not wait for the
-                # commands that are still running here.
+                # Tell the other worker processes right away, through the server, that the batch job has failed. They
+                # should not have to wait until this process's subprocesses have exited.
                 self._records.stop(self._partitions.state.session, self._summary.why)
         finally:
             self._leave(threads, share)
         if self._error is not None:
             raise self._error
-        self._note_failures()  # Commands that were still running when the job stopped may have failed, too.
+        # Save the failures again, because more subprocesses may have failed while this worker was shutting down.
+        self._note_failures()
         state = self._partitions.state
         counters = self._records.count(state)
         if self._summary.status == "finished" and self._runner.is_unused and counters == before:
-            # This process ran nothing, and the job's counters did not change. So the job was already finished, and this
-            # process's input added no new items.
+            # This worker ran nothing, and the overall progress is the same as when it joined. So report that the
+            # batch job was already finished.
             self._check.report_finished(state, counters)
         else:
             summarize(self._summary, self._records, state, counters)
 
     def _note_failures(self) -> None:
-        """Save the ids and exit codes of the items whose failure stopped the batch job, unless
-        the server already has them.
+        """Save the ids and exit codes of any newly failed work items that made this batch job stop.
 
-        These items stay queued in the job. If the user removes them from the input, this record
-        lets a later run skip them.
+        The items stay queued on the server. A rerun uses the saved ids to retry only those that the user submits again.
         """
         failed = self._runner.stopped_by
         codes = {id: failed.pop(id) for id in list(failed)}
@@ -202,18 +208,22 @@ class JobMember:
             self._records.change_notes(self._partitions.state, lambda notes: notes.with_failures(codes))
 
     def _join(self, state: JobState) -> Share:
-        """Join the group of processes that work on the job, and return this process's share of the job's partitions."""
+        """Join the group of worker processes of a batch job. The work is split into partitions, and the returned object
+        tracks those assigned to this process.
+        """
         hand_over = self._partitions.hand_over
         return self._records.members(state).join(b"", self._assigned, hand_over, revoke_timeout_s=REVOKE_TIMEOUT_S)
 
     def _assigned(self, partition: int, lease: Lease) -> None:
-        """Start working on a partition of the job's items that has just been assigned to this process."""
+        """Start working on ``partition``, one slice of a batch job's work. This callback runs when the slice
+        is assigned to this process.
+        """
         has_work = self._counters is not None and self._counters.is_unfinished(partition)
         self._partitions.add(partition, lease, has_work)
 
     def _guard(self, body: Callable[..., None], *args: Any) -> None:
-        """Call ``body(*args)`` as the main function of a thread. If it raises an exception, stop this process's work on
-        the job, and save the exception for `run` to raise.
+        """Call ``body(*args)`` as the main function of a background thread. If it raises an exception, shut this worker
+        process down, and save the exception for the main thread to raise.
         """
         try:
             body(*args)
@@ -229,7 +239,9 @@ class JobMember:
     # The following methods monitor the progress of the whole job, across all processes that work on it.
 
     def _follow(self) -> None:
-        """Poll the shared state of the batch job until this process has nothing more to do for it."""
+        """Poll the server for a batch job's progress. Return when the job is finished or stopped, or when this
+        worker process has to quit.
+        """
         delay_s = LOOK_MIN_S
         seen: JobCounters | None = None
         answered = began = monotonic()
@@ -282,8 +294,8 @@ class JobMember:
         counters = self._count(known)
         is_over = is_done_here and not publishing and not counters.unfinished
         if is_over and known is not None:
-            # Before the job is declared finished, read the counters of all partitions afresh, because the engine may
-            # have restarted with older data than was cached here.
+            # Do not trust cached progress when declaring the batch job finished. Read all of it again, in case the
+            # server has restarted and lost recent writes.
             counters = self._count(None)
             is_over = not counters.unfinished
         if is_over and counters.items < self._most_items:
@@ -299,11 +311,10 @@ class JobMember:
         return None if is_over else counters
 
     def _judge_failures(self, publishing: bool) -> None:
-        """Decide which previously failed items of the batch job to retry. Those that the user has removed
-        from the input are skipped.
+        """Decide which failed work items from a batch job's earlier runs to retry: those that
+        the user has submitted again.
 
-        ``publishing`` is True if some process is still adding items. The decision is then postponed, because
-        it needs the complete input.
+        ``publishing`` is True while any process is still submitting items. The decision is then postponed.
         """
         earlier = self._runner.earlier
         if publishing or not self._publisher.is_done:
@@ -312,21 +323,19 @@ class JobMember:
             earlier.decide(self._records.notes(self._partitions.state), self._partitions.state)
 
     def _count(self, known: JobCounters | None) -> JobCounters:
-        """Read the batch job's progress counters from the server, and return them.
+        """Read a batch job's progress counters from the server, and return them.
 
-        ``known`` is an earlier result of this method, or None. Partitions that were already finished in
-        ``known`` are not read again.
+        Pass an earlier result as ``known`` to avoid re-reading the parts that were already finished.
 
-        As a side effect, reload any partitions that this process owns and that turn out to be out of date. A partition
-        is out of date if it has new items, or if the server has lost some of its results.
+        Also refresh this process's in-memory work queues, if the counters show that they are out of date.
         """
         done_here = {part: part.done for part in list(self._partitions.owned.values())}
         self._counters = counters = self._records.count(self._partitions.state, known)
         self._most_items = max(self._most_items, counters.items)
         for part, done in done_here.items():
             if counters.counters[part.partition].done < done:
-                # The server reports fewer completed items than this process has saved there. So the server must
-                # have restarted with old data.
+                # The server has fewer results than this process has saved there, so it must have restarted and lost
+                # data. Drop the in-memory state and reload it, so that the lost work is redone.
                 self._partitions.discard(part)
         for partition in counters.unfinished:
             owned = self._partitions.owned.get(partition)
@@ -337,14 +346,15 @@ class JobMember:
     # The following methods run when this process leaves the job.
 
     def _leave(self, threads: Sequence[threading.Thread], share: Share) -> None:
-        """Leave the batch job: wait for the worker ``threads`` to finish their commands, then give up ``share``, the
-        partitions of the job that this process owns.
+        """Leave a batch job: wait for this process's ``threads`` to finish, then give its ``share`` of the
+        work to the other processes.
 
-        If the process receives a signal such as SIGINT, the commands are stopped at once.
+        After a signal such as SIGINT, running subprocesses are stopped instead of awaited.
         """
         self._partitions.stop()
         if self._error is not None or self._summary.status == "finished":
-            # If the job is finished, any item that is still running here has already been completed by another process.
+            # After an error, or once the batch job is finished, stop the remaining subprocesses. In a finished job,
+            # they only repeat work that another process has done.
             self._partitions.stop_commands()
         stopped = False
         for thread in threads:

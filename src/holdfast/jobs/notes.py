@@ -19,10 +19,9 @@ MOST_IDS = 2000
 
 
 class JobNotes(NamedTuple):
-    """Extra data stored beside a batch job's state: a hash of the job's command line, and the items that have failed.
+    """Extra data that a batch job keeps on the server: a hash of its command line, and a list of its failed work items.
 
-    A user can rerun a finished job from scratch. Each such rerun gets a new number, the field ``generation``. Data with
-    an older number is discarded.
+    ``generation`` goes up each time the user restarts the job from scratch. Notes from before a restart are ignored.
     """
 
     generation: int
@@ -46,11 +45,10 @@ class JobNotes(NamedTuple):
 
     @staticmethod
     def load(data: bytes | None, state: JobState) -> JobNotes:
-        """Decode ``data`` into a `JobNotes` object, which holds a digest of a batch job's command and
-        the items that have failed.
+        """Decode the JSON ``data`` in which a batch job stores its failed work items and other notes.
 
-        Return an empty object if ``data`` is empty, or if the job's current ``state`` shows that the job was restarted
-        from scratch after ``data`` was written.
+        Return empty notes if there is no data, or if ``state`` shows that the job has since
+        been restarted from scratch.
         """
         if data:
             fields = json.loads(data)
@@ -66,40 +64,34 @@ class JobNotes(NamedTuple):
         return JobNotes(state.generation)
 
     def dump(self) -> bytes:
-        """Serialize these job notes to JSON bytes, for storing on the server."""
+        """Encode all fields of this object as JSON bytes, for storage on the server."""
         return json.dumps(self._asdict()).encode()
 
     def has_other_command(self, command: str) -> bool:
-        """Return whether the job was started with a different command line.
-
-        ``command`` is the digest of the command line to compare with. Return False if the
-        job's original one is unknown.
+        """Return whether ``command``, the hash of a command line, differs from the hash that was saved when this batch
+        job started. Return False if none was saved.
         """
         return self.command not in ("", command)
 
     def left_out(self, state: JobState) -> frozenset[str]:
-        """Return the ids of the previously failed items that the current run of a batch job must not retry.
-
-        The server still stores these items, but the user has removed them from the input.
+        """Return the ids of the work items that the current run of a batch job must skip. They failed in an earlier
+        run, and the user has not resubmitted them.
         """
         return frozenset(self.unlisted or ()) if self.session == state.session else frozenset()
 
     def with_failures(self, codes: Mapping[str, int]) -> JobNotes:
-        """Return a copy of this record of a batch job's failures, with more failed items added.
+        """Return a copy of this object with ``codes`` added to its field ``failed``.
 
-        ``codes`` maps each item's id to the exit code of its command. Pass only failures that made the job stop.
+        ``codes`` maps work item ids to exit codes. The field is only for failures that stop the whole batch job.
         """
         return self._replace(failed=dict(list({**self.failed, **codes}.items())[-MOST_IDS:]))
 
     def compared(self, session: int, dead: Iterable[str], is_wanted: Callable[[str], bool]) -> JobNotes:
-        """Work out which of a batch job's failed items to skip. Return a copy of this object with their ids
-        in the field ``unlisted``.
+        """Return a copy of this object with an updated list of failed work items that a batch job will not retry.
 
-        An item is skipped only if no process wants to retry it. So each process calls this once, and saves the result
-        for the next. If ``is_wanted(id)`` is true for an item, the call takes that item off the list.
-
-        ``session`` is the number of the job's current run. The first call of a run starts with a list of all failed
-        items. These are the items that stopped the job, plus ``dead``, the ids in its dead-letter list.
+        The list starts afresh for each run of the job, and ``session`` is the run's number. At first it has every
+        failed item, including the dead-letter ids in ``dead``. Each worker process then calls this method to strike off
+        the items for which ``is_wanted(id)`` is true.
         """
         if self.session == session and self.unlisted is not None:
             candidates = self.unlisted

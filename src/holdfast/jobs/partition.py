@@ -34,25 +34,27 @@ WAITING = 1000
 
 
 class OwnedPartition:
-    """The state of one partition of a batch job's items, while this process owns that partition.
+    """A work queue for one partition of a batch job. A partition is a slice of the job's input lines that
+    one process owns at a time.
 
-    The methods `load`, `record`, `fail` and `hand_over` talk to the server, and are thread-safe. For all other
-    methods and attributes, the caller must hold a mutex. That mutex belongs to the registry of all this process's
-    partitions, `OwnedPartitions`.
+    Only `load`, `record`, `fail` and `hand_over` are thread-safe. For everything else, hold the mutex of the enclosing
+    `OwnedPartitions` collection.
     """
 
     def __init__(self, records: JobRecords, partition: int, lease: Lease, owner: str) -> None:
         self.partition = partition
         self.lease = lease
-        self.active = 0  # how many worker threads are busy with this partition
+        self.active = 0  # how many threads are working on this slice of a batch job
         self.loading = False
-        # This is set once this process has lost the partition or is giving it up. No more of its
-        # items may be started then.
+        # Whether this process is giving up this slice of a batch job, or has lost it. If so, it must
+        # start no more work from it.
         self.closing = False
-        self.load_at = 0.0  # when to check the server for more items of this partition; infinity if none are left
-        # The server stores a partition's items in groups called blocks. This is the number of blocks at the last read.
+        # When to fetch more work from the backend, as a monotonic time. Infinity means that nothing is left to fetch.
+        self.load_at = 0.0
+        # A batch job's input is stored in chunks called blocks. This is how many there were for this slice of
+        # the job at the last check.
         self.blocks = 0
-        # This is True if the partition's previous owner died before it could hand the partition over.
+        # Whether this process took over this slice of a batch job from a worker that died.
         self.inherited = False
         self._fresh: deque[JobItem] = deque()
         self._retries: list[tuple[float, int, JobItem]] = []  # (time of the retry, tries so far, item)
@@ -62,65 +64,66 @@ class OwnedPartition:
         self._cell: Cell | None = None
         self._opened: OpenCell | None = None
         self._counters = PartitionCounters()
-        self._loaded = 0  # items are stored in numbered blocks; this is the number of the last block loaded
-        self._left: dict[int, set[str]] = {}  # block number -> ids of its loaded items that have no recorded result yet
+        # A batch job's input is fetched in numbered chunks. This is the number of the last chunk fetched.
+        self._loaded = 0
+        # The ids of the input lines that were fetched but are not finished yet, by chunk number.
+        self._left: dict[int, set[str]] = {}
 
     @property
     def lost(self) -> bool:
-        """Whether this process's lease on the partition has ended, for any reason. A deliberate release counts too."""
+        """Whether this process no longer owns this slice of a batch job. That is so once its lease is lost,
+        and also once it is released.
+        """
         return self.lease.state in ("LOST", "RELEASED")
 
     @property
     def done(self) -> int:
-        """The number of completed items in this partition of the job. It is 0 until `load` has first read the
-        partition from the engine.
+        """The number of input lines that have been processed successfully in this slice of a batch job. It is 0 until
+        the first read from the server.
         """
         return self._counters.done
 
     @property
     def is_open(self) -> bool:
-        """Whether this process is ready to save results for this partition of a batch job.
-
-        To save results, it must first register with the server as their only writer. `load` registers it as soon as
-        the partition has any items.
+        """Whether this process has write access to the stored results for this slice of a batch job. It gets that
+        access when it first fetches work.
         """
         return self._opened is not None
 
-    # The following methods decide which items of the partition run next.
+    # The following methods manage the in-memory queue of input lines that a batch job has yet to process.
 
     @property
     def idle(self) -> bool:
-        """Whether this partition of the job has no work at the moment: none of its items is running, and
-        none is known to be waiting.
+        """Whether this slice of a batch job has no work at the moment: nothing is running,
+        queued, or due to be fetched.
         """
         return not (self._fresh or self._retries or self.active) and self.load_at == NEVER_S
 
     def due_at(self, count: int) -> float:
-        """Return the `time.monotonic` time at which this partition of a batch job next needs a worker thread.
+        """Return the `time.monotonic` time at which this work queue next has to retry a failed
+        work item or fetch new items.
 
-        The thread would either retry a failed item, or fetch more items from the server. Fetching is needed only when
-        fewer than ``count`` items are queued in memory.
+        Fetches count only if fewer than ``count`` items are queued.
         """
         load_at = self.load_at if self.needs_block(count) else NEVER_S
         return min(load_at, self._retries[0][0] if self._retries else NEVER_S)
 
     def needs_block(self, count: int) -> bool:
-        """Return whether to fetch another block of this partition's job items from the server.
+        """Return whether this work queue should fetch more work items from the server, because
+        it has fewer than ``count``.
 
-        The answer is yes if fewer than ``count`` items are queued in memory and no fetch is in progress. It is always
-        no while too many failed items await a retry; the constant `WAITING` is the limit.
+        Return False if a fetch is in progress, or if too many failed items are waiting for a retry.
         """
         return not self.loading and len(self._fresh) < count and len(self._retries) < WAITING
 
     def take(self, count: int, room: int, now: float) -> tuple[list[JobItem], int]:
-        """Take up to ``count`` items for one run of the job's command. Return the items, and how many
-        times they were already tried.
+        """Remove up to ``count`` input lines from this queue, to pass to one subprocess. Return the lines and the
+        number of earlier attempts.
 
-        A failed item comes first if its retry is due by the time ``now``. It is returned alone, so that it
-        cannot make other items fail.
+        A failed line whose retry is due at ``now`` comes first. It is returned alone, so that
+        it cannot make others fail.
 
-        Otherwise return new items, with 0 tries. ``room`` limits their total size on the command line, in bytes (see
-        `JobCommand.room`). A single item may exceed it.
+        Several lines are returned together only if they fit into ``room`` bytes.
         """
         if self._retries and self._retries[0][0] <= now:
             _, tries, item = heapq.heappop(self._retries)
@@ -130,36 +133,37 @@ class OwnedPartition:
         return take_batch(self._fresh, count, room), 0
 
     def add(self, items: Sequence[JobItem]) -> None:
-        """Queue a batch job's ``items`` for the worker threads, after they have been loaded from the server."""
+        """Append ``items``, freshly fetched input lines of a batch job, to the queue for the worker threads."""
         self._fresh.extend(items)
         if self._loaded < self.blocks:
             self.load_at = 0.0
 
     def retry(self, item: JobItem, tries: int, at: float) -> None:
-        """Schedule a failed item of the job to be run again at the time ``at``. ``tries`` is the
-        number of attempts so far.
+        """Schedule a retry of ``item``, a failed input line of a batch job, at the monotonic time ``at``. ``tries`` is
+        the number of attempts so far.
         """
         heapq.heappush(self._retries, (at, tries, item))
 
     def is_behind(self, published: PublishedInput, state: JobState) -> bool:
-        """Return whether this process's view of a job's partition is out of date: new items have been added to the
-        partition, or a retry of its failed items has been requested.
+        """Return whether this in-memory work queue is out of date.
+
+        It is if ``published`` shows new input on the server, or if ``state`` shows that the user has asked
+        to retry failed work items.
         """
         return self.blocks != published.blocks or self._counters.retrial != state.retrials
 
-    # The following methods send requests to the engine.
+    # The following methods send requests to the server.
 
     def load(self, state: JobState) -> list[JobItem]:
-        """Fetch more items of a batch job from the server, and return those that still have to be run.
+        """Fetch the next chunk of a batch job's input lines from the server, and return those that
+        still have to be processed.
 
-        A job's items are split into partitions, and each partition is stored in blocks. Each call reads the next
-        block of this partition. ``state`` is the job's shared state. It says, for example, whether the user has
-        asked to retry failed items.
+        ``state`` says, among other things, whether the user has asked to retry failed lines.
 
-        Before it returns any items, this method fences off the partition's earlier owners: the server refuses
-        their results from then on.
+        The first fetch also takes over write access to the results. From then on, the server refuses late writes from
+        this partition's earlier owners.
 
-        Raises `StaleToken` or `LeaseLost` if this process no longer owns the partition, and `Unavailable` if
+        Raises `StaleToken` or `LeaseLost` if this process is no longer the owner, and `Unavailable` if
         the server cannot be reached.
         """
         with self._lock:
@@ -173,8 +177,8 @@ class OwnedPartition:
                 self.inherited = self._counters.owner not in ("", self._owner)
             if self._counters.retrial != state.retrials:
                 if self._counters.failed:
-                    # The user has asked to retry the items that failed permanently. Items are stored in blocks, and any
-                    # block may contain failed ones, so start loading from the first block again.
+                    # The user has asked to retry a batch job's failed input lines. They can be anywhere in the stored
+                    # input, so read it again from the beginning.
                     self._loaded = 0
                 self._counters = self._counters._replace(failed=0, retrial=state.retrials)
             published, items = read_block(self._records, state, self.partition, self._loaded + 1)
@@ -188,10 +192,10 @@ class OwnedPartition:
             return items
 
     def _without_outcome(self, items: Sequence[JobItem]) -> list[JobItem]:
-        """Return those of ``items`` that still have to be run. ``items`` is the block of the job's
-        input that was just loaded.
+        """Filter ``items``, a freshly fetched chunk of a batch job's input lines, and return
+        those that need to be queued.
 
-        An item is left out if it is completed, is on the dead-letter list, or was already loaded earlier.
+        Drop the lines that have succeeded, have failed permanently, or are already queued or running.
         """
         assert self._opened is not None
         mark = f"#{self._loaded}"
@@ -205,14 +209,13 @@ class OwnedPartition:
         return [one._replace(failed="!" + one.id in failures) for one in left if one.id not in dead]
 
     def record(self, done: Sequence[JobItem], outcome: CommandOutcome, tries: int) -> Iterator[int]:
-        """Save on the server that some items of a batch job have succeeded. ``done`` lists those items.
+        """Save the result of one successful command of a batch job on the server.
 
-        They were all passed to a single run of the job's command. ``outcome`` is the result of that run, and may have
-        an output for each item. ``tries`` is the number of attempts, the same for all items. An item that is already
-        saved as done keeps its earlier result.
+        ``done`` are the input lines that the command processed, ``outcome`` has its output, and ``tries`` counts the
+        attempts. An existing result is never overwritten.
 
-        Saving may take several writes. After each write, yield the number of items in it. Raises `StaleToken` or
-        `LeaseLost` if this process no longer owns this part of the job.
+        This is a generator. After each write, it yields the number of lines saved. Raises `StaleToken` or `LeaseLost`
+        if this process has lost its lease on these lines.
         """
         changes: list[Change] = []
         for number, one in enumerate(done):
@@ -245,10 +248,10 @@ class OwnedPartition:
             self._settle([item], self._counters._replace(failed=self._counters.failed + 1), changes)
 
     def _settle(self, items: Sequence[JobItem], counters: PartitionCounters, changes: Sequence[Change]) -> None:
-        """Mark a batch job's ``items`` as finished on the server.
+        """Mark ``items``, input lines of a batch job, as finished. Write their results, ``changes``, to the server
+        atomically with the new progress ``counters``.
 
-        ``changes`` are the key-value updates that store the items' results. They are written atomically with the new
-        progress ``counters``. If this method raises an error, ``self`` must not be used again.
+        If this raises an error, do not use this object again.
         """
         for one in items:
             left = self._left[one.block]
@@ -260,8 +263,7 @@ class OwnedPartition:
         begun = max(counters.begun_blocks, self._loaded)
         counters = counters._replace(owner=owner, finished_blocks=finished, begun_blocks=begun)
         self._put(counters.dump(), changes)
-        # Update the in-memory counters only after the write, so that they never show more completed items
-        # than the engine has stored.
+        # Update the local copy of the progress only after the write, so that it is never ahead of the server.
         self._counters = counters
 
     def hand_over(self) -> None:
@@ -293,9 +295,9 @@ class OwnedPartition:
                 self._reopen()
 
     def _reopen(self) -> None:
-        """Open the stored results of this part of a batch job again, so that a write that got no answer can be retried.
+        """Reacquire write access to a batch job's stored results, after a write got no answer.
 
-        Keep trying until the server answers. Raises `LeaseLost` if this process's lease on the partition expires first.
+        Keep trying until the server answers. Raises `LeaseLost` if this process's lease expires first.
         """
         assert self._cell is not None
         while not self.lost:

@@ -30,11 +30,10 @@ the server has lost the partition's data.
 
 
 class WorkerTask(NamedTuple):
-    """A task for a worker thread of a batch job. The job's items are divided into partitions, and each task
-    concerns one ``partition``.
+    """An instruction for a worker thread of a batch job: run the user's command on ``items``, which are
+    input lines from ``partition``.
 
-    Normally, the thread runs the job's command on ``items``. ``tries`` is how many times they were tried before. If
-    ``items`` is empty, the thread instead loads more items of the partition from the server.
+    ``tries`` counts the earlier attempts. Empty ``items`` means "fetch more lines from the server" instead.
     """
 
     partition: OwnedPartition
@@ -43,11 +42,10 @@ class WorkerTask(NamedTuple):
 
 
 class OwnedPartitions:
-    """A registry of the partitions of a batch job that this process owns. Each partition is a
-    subset of the job's items.
+    """The partitions of a batch job that this process owns. A partition is a slice of the job's input lines.
 
-    The registry also tracks which commands are running for each partition. ``state`` is the job's shared state as
-    this process last read it.
+    ``commands`` maps each running subprocess to its partition. ``state`` is the job's state as
+    last read from the server.
     """
 
     def __init__(self, records: JobRecords, owner: str) -> None:
@@ -57,19 +55,19 @@ class OwnedPartitions:
         self.stopping = False
         self._records = records
         self._owner = owner
-        # This maps partition numbers to the partitions that this process owns and that may still have items to run.
+        # The slices of a batch job that this process owns and that may still have work, by number.
         self._live: dict[int, OwnedPartition] = {}
         self._hurries = False
         self._changed = threading.Condition()
 
-    # The following methods handle partitions that this process gains or loses.
+    # A batch job's work is split into partitions, which move between processes. The following methods
+    # handle gaining and losing one.
 
     def add(self, partition: int, lease: Lease, has_work: bool) -> None:
-        """Record that this process has acquired a ``lease`` on a ``partition`` of the batch
-        job's items, and now owns it.
+        """Record that this process now owns ``partition``, one slice of a batch job's work. ``lease``
+        is its lock on that slice.
 
-        ``has_work`` says whether the partition may have items to run. If not, worker threads ignore it until
-        `reload` announces new items.
+        If ``has_work`` is False, worker threads ignore the slice until new work arrives.
         """
         with self._changed:
             if not self.stopping:
@@ -81,10 +79,10 @@ class OwnedPartitions:
                     part.load_at = NEVER_S
 
     def hand_over(self, partition: int) -> None:
-        """Give up a partition of the job so that another process can take it. Wait for its running commands first,
-        so that no item runs twice.
+        """Give up ``partition``, one slice of a batch job's work, so that another process can take it.
 
-        If the lease on the partition is already lost, stop its commands instead.
+        First wait for the subprocesses that are working on it, so that nothing runs twice. If the lease on the slice is
+        already lost, stop them instead.
         """
         with self._changed:
             part = self.owned.pop(partition, None)
@@ -105,12 +103,10 @@ class OwnedPartitions:
             )
 
     def discard(self, part: OwnedPartition) -> None:
-        """Stop the commands that are running for ``part``, a partition of a batch job, and drop its in-memory state.
+        """Drop the in-memory state of ``part``, one slice of a batch job's work, and stop its subprocesses.
 
-        Call this when the lease on the partition is lost, or when the server has lost the partition's data.
-
-        In the second case, this process still owns the partition. This method then schedules a reload after a short
-        delay, unless the job is stopping.
+        Call this after losing the lease on the slice, or after the server has lost data. If the lease is still held,
+        work on the slice starts afresh shortly.
         """
         with self._changed:
             part.closing = True
@@ -125,9 +121,7 @@ class OwnedPartitions:
         self.stop_commands(part)
 
     def reload(self, partition: int) -> None:
-        """Have a worker thread load the job items of ``partition`` from the engine again soon, because new
-        items may have been added.
-        """
+        """Wake a worker thread to check the server for new work in ``partition``, one slice of a batch job."""
         with self._changed:
             part = self.owned.get(partition)
             if part is not None:
@@ -139,21 +133,20 @@ class OwnedPartitions:
 
     @property
     def idle(self) -> bool:
-        """Whether this process has nothing to do for the job: no command is running, and none of its partitions is
-        known to have items left to run.
+        """Whether this worker process has nothing to do: no subprocess is running, and no work is
+        known to be waiting for it.
         """
         with self._changed:
             return not self.commands and all(part.idle for part in self._live.values())
 
     def next_task(self, count: int, room: int) -> WorkerTask | None:
-        """Wait for the next task for a worker thread of a batch job, and return it. Return None
+        """Block until there is a task for a worker thread of a batch job, and return it. Return None
         once this process is stopping.
 
-        A task either runs the job's command on a batch of input items, or fetches more items from the server. A
-        batch has at most ``count`` items. ``room`` is the space for them on the command line, in bytes; a
-        single item may exceed it.
+        A task has at most ``count`` input lines to process. Several lines must fit into ``room`` bytes together. A task
+        with no lines means "fetch more from the server".
 
-        Call `task_done` when the task is done.
+        Call `task_done` afterwards.
         """
         with self._changed:
             while not self.stopping:
@@ -168,14 +161,13 @@ class OwnedPartitions:
     def _find_task(self, count: int, room: int, now: float) -> WorkerTask | None:
         """Return a task that a worker thread of a batch job can start at the time ``now``, or None.
 
-        A task either runs the job's command on some items, or fetches more items from the server. Running
-        the command has priority. One command gets at most ``count`` items, and they must fit into ``room``
-        bytes on its command line.
+        Processing queued input lines has priority over fetching more. ``count`` limits the number of lines in a task,
+        and ``room`` their size in bytes.
         """
         task: WorkerTask | None = None
         idle: list[int] = []
-        # Take work from the most recently acquired partitions first. When another process joins, the oldest partitions
-        # are handed over to it. Any commands still running for them would delay that hand-over.
+        # Start with the slices of the batch job that this process acquired last. The oldest are the first to move to a
+        # newly joined process, and work in progress would delay that move.
         for partition, part in reversed(self._live.items()):
             if part.closing or part.lost:
                 continue
@@ -188,7 +180,7 @@ class OwnedPartitions:
                 break
             if part.idle:
                 idle.append(partition)
-        # Forget the partitions that have no work left, so that the next search is shorter.
+        # Drop the slices of the batch job that have no work left, so that later calls need not scan them.
         for partition in idle:
             del self._live[partition]
         if task is not None and not task.items:
@@ -196,18 +188,17 @@ class OwnedPartitions:
         return task
 
     def task_done(self, part: OwnedPartition) -> None:
-        """Record that a worker thread has finished running or loading items of the partition ``part``,
-        and wake the waiting threads.
+        """Record that a worker thread has finished a task for ``part``, one slice of a batch job's
+        work. Wake the waiting threads.
         """
         with self._changed:
             part.active -= 1
             self._changed.notify_all()
 
     def loaded(self, part: OwnedPartition, items: Sequence[JobItem] | None) -> None:
-        """Handle the end of an attempt to fetch work items for ``part``, one partition of a batch job: queue the
-        fetched ``items`` to be run.
+        """Queue ``items``, the input lines that were just fetched for ``part``, one slice of a batch job's work.
 
-        If the attempt failed, ``items`` is None, and a retry is scheduled.
+        Pass None if the fetch failed. It is then retried shortly.
         """
         with self._changed:
             part.loading = False
@@ -216,32 +207,35 @@ class OwnedPartitions:
                 part.load_at = monotonic() + RELOAD_S
 
     def retry(self, part: OwnedPartition, items: Sequence[JobItem], tries: int, delay_s: float) -> None:
-        """Schedule the failed ``items`` of the partition ``part`` to be retried after ``delay_s`` seconds.
+        """Schedule a retry of ``items``, failed input lines of a batch job, in ``delay_s`` seconds. Each
+        line is retried by itself.
 
-        Each item is retried in a separate run of the job's command. ``tries`` is the number of attempts made so far.
+        ``part`` is the slice of the job that they belong to. ``tries`` is the number of attempts so far.
         """
         with self._changed:
             for one in items:
                 part.retry(one, tries, monotonic() + delay_s)
 
-    # The following methods wind down this process's work on the job.
+    # The following methods are used to shut this worker process down.
 
     def stop(self) -> None:
-        """Begin to shut down this process's work on the job: accept no more partitions, and start no more commands."""
+        """Begin to shut this worker process down: accept no more work, and start no more subprocesses."""
         with self._changed:
             self.stopping = True
             self._changed.notify_all()
 
     def hurry(self) -> None:
-        """Make this process give up its partitions of the batch job without delay from now on.
+        """Speed up this worker's shutdown: stop waiting for running subprocesses, and let other workers
+        take over its work at once.
 
-        Normally, `hand_over` first waits for a partition's running commands to finish. A signal
-        handler may call this method.
+        A signal handler may call this.
         """
         self._hurries = True
 
     def stop_commands(self, part: OwnedPartition | None = None) -> None:
-        """Stop the running commands of one partition, or of all partitions if ``part`` is None."""
+        """Stop the subprocesses that are working on ``part``, one slice of a batch job. If ``part`` is
+        None, stop all subprocesses.
+        """
         for command, its_partition in list(self.commands.items()):
             if part is None or its_partition is part:
                 command.stop()

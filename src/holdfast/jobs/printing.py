@@ -56,10 +56,11 @@ class OutputPrinter:
                     output.close()
 
     def show(self, output: CapturedOutput, items: Sequence[JobItem], *, is_last: bool) -> None:
-        """Print the captured ``output`` of one run of the job's command, which processed ``items``.
+        """Print the captured ``output`` of a subprocess that has ended. Raises OSError if it cannot be written.
 
-        ``is_last`` is False if the items will be retried. Background processes of the command may write more output
-        later. That is printed by `finish` at the latest. Raises OSError if the output cannot be written.
+        ``items`` are the input lines that the subprocess handled. Pass ``is_last=False`` if they will be retried.
+
+        If the subprocess left children running, their further output is printed later.
         """
         is_late = output.settle()
         with self._lock:
@@ -80,8 +81,8 @@ class OutputPrinter:
             output.print_rest()
 
     def finish(self) -> None:
-        """Print all remaining output: any that was held back, and any that background processes wrote
-        after their command had ended.
+        """Print all subprocess output that has not been printed yet, at the end of a batch job. This includes late
+        output from children that a subprocess left running.
         """
         with self._lock:
             while self._late:
@@ -89,13 +90,12 @@ class OutputPrinter:
 
 
 class OrderedPrinter(OutputPrinter):
-    """A printer that writes the outputs of a batch job's command in the order of the input items.
+    """A printer that shows the outputs of parallel subprocesses in input order, like ``parallel --keep-order``.
 
-    Each output must belong to a single item, so the command cannot be run on batches. If an item is retried, only
-    its last output is printed.
+    Each subprocess must handle exactly one input line. If a line is retried, only its last output is printed.
 
-    An output is held in a temporary file until this process has finished all earlier items. If another process ran one
-    of those, the output is held until `finish` is called.
+    An output waits in a temporary file until all earlier ones are printed. If one of those never arrives because
+    another worker produced it, the wait lasts until `finish`.
     """
 
     def __init__(self, given: JobInput, has_bar: bool = False) -> None:
@@ -106,8 +106,8 @@ class OrderedPrinter(OutputPrinter):
         # These arrays locate each item's output in the temporary file, by offset and size. The index is the item's
         # position in the input. A size of -1 means that the output has not arrived yet.
         self._starts, self._sizes = array("q"), array("q")
-        # This lists the offset and size, in the temporary file, of each output that has no place in the input order,
-        # for example because its item came from another process. These outputs are printed last.
+        # The (offset, size) in `_held` of each output that cannot be sorted, and is printed last. For example, its work
+        # item may have been submitted on another machine, and so have no position in the local input.
         self._others: list[tuple[int, int]] = []
         self._next = 0
 
@@ -122,10 +122,8 @@ class OrderedPrinter(OutputPrinter):
             self._place(start, stdout.printed, item.id)
 
     def hold(self, output: bytes, id: str) -> None:
-        """Buffer the ``output`` of one job item, and print it once the outputs of all earlier
-        input items have been printed.
-
-        ``id`` identifies the item.
+        """Store the ``output`` for one input line of a batch job, and print it after the outputs for all earlier lines.
+        ``id`` identifies the line.
         """
         with self._lock:
             start = self._size
@@ -133,8 +131,10 @@ class OrderedPrinter(OutputPrinter):
             self._place(start, len(output), id)
 
     def _place(self, start: int, size: int, id: str) -> None:
-        """Record that the output of the item ``id`` takes up ``size`` bytes from the offset ``start`` in the temporary
-        file. Then print all outputs that are next in input order.
+        """Register a batch job's buffered output for the input line ``id``. Then print every output whose earlier
+        lines have all been printed.
+
+        ``start`` and ``size`` locate the output in this printer's buffer file, in bytes.
         """
         self._size += size
         position = self._given.position(id)
@@ -143,11 +143,12 @@ class OrderedPrinter(OutputPrinter):
             self._starts.extend([0] * missing)
             self._sizes.extend([-1] * missing)
         if not self._given:
-            self._print(start, size)  # this process was given no input, so it has no order to follow
+            # Outputs are normally sorted like this process's input lines. It was given none, so print at once.
+            self._print(start, size)
             return
         if position is None or self._sizes[position] >= 0:
-            # This output has no place in the input order, so keep it to print at the end. Either the item came from
-            # another process's input, or it was run twice because its first completion was not recorded.
+            # Outputs are sorted by the position of their input line. This one has no free position, so print it last.
+            # Either its line was submitted by another process, or the line was processed twice.
             self._others.append((start, size))
             return
         self._starts[position], self._sizes[position] = start, size

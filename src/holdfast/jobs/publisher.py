@@ -33,13 +33,11 @@ input is still being read.
 
 
 class InputPublisher:
-    """An uploader that stores one process's input items for a batch job on the server, where all
-    processes of the job can read them.
+    """An uploader that sends this process's input lines to the server, where all workers of a batch job can read them.
+    ``is_done`` is True once it has finished.
 
-    ``is_done`` is True once all items are stored.
-
-    If an item of this input failed in an earlier run, the uploader asks the job to retry it. With ``retries_dead``, it
-    asks to retry all failed items, even those that are not in this input.
+    Submitting a line that failed in an earlier run makes the job retry it. With ``retries_dead``, the
+    job retries all failed lines.
     """
 
     def __init__(self, records: JobRecords, given: JobInput, partitions: OwnedPartitions, retries_dead: bool) -> None:
@@ -52,10 +50,10 @@ class InputPublisher:
 
     @contextlib.contextmanager
     def announced(self) -> Generator[None]:
-        """Tell the job's other processes that this one is still adding input items, for the
+        """Tell the other workers of a batch job that this process is still submitting work, for the
         duration of a ``with`` block.
 
-        This is done by holding a lease that they can see.
+        The announcement is a lease on the server.
         """
         lease = self._records.publishers().join(ttl_s=self._records.ttl_s)
         try:
@@ -99,10 +97,9 @@ class InputPublisher:
             self._repeat(lambda: publisher.publish(self._partitions.state, self._may_go_on, self._partitions.reload))
 
     def _compare_failures(self) -> None:
-        """Check which of the batch job's previously failed items are missing from this process's input, and
-        record that on the server.
+        """Record on the server which failed work items of a batch job the user has not resubmitted to this process.
 
-        The job skips a failed item, instead of retrying it, if the user has removed it from the input.
+        A rerun of the job skips the failed items that were not resubmitted to any process.
         """
         records, state = self._records, self._partitions.state
         dead = [one.id for one, _ in dead_items(records)] if self.had_dead else []

@@ -19,10 +19,10 @@ from .state import JobCounters, JobState, PublishedInput
 
 
 def is_published(records: JobRecords, state: JobState, counters: JobCounters, given: JobInput) -> bool:
-    """Return whether all of this process's input items (``given``) have already been uploaded to a batch job.
+    """Return whether the server already has every line in ``given``, the local input for a batch job.
 
-    ``records`` reads the job's data from the server. ``state`` and ``counters`` are the job's state and item counts,
-    which the caller has already fetched.
+    ``records`` gives access to the job's data on the server. ``state`` and ``counters`` are parts of that data that
+    the caller has already read.
     """
     return not any(
         any(_missing(records, state, partition, counters.published[partition], given))
@@ -61,24 +61,24 @@ def publish(
 
 
 class StreamPublisher:
-    """An uploader that sends a batch job's items to the server as they arrive, without
-    waiting for the end of the input.
+    """An uploader for a batch job whose input lines arrive gradually, as from a pipe. It sends them to the job's shared
+    storage without waiting for the last line.
     """
 
     def __init__(self, records: JobRecords, given: JobInput) -> None:
         self._records = records
         self._given = given
-        # The server stores each partition's items in numbered blocks. For each partition, this is the number of the
-        # last block that this process has read or written.
+        # A batch job's input is split into partitions, each stored as numbered chunks. This maps a partition to the
+        # last chunk that this process has read or written.
         self._read: dict[int, int] = {}
 
     def publish(self, state: JobState, may_go_on: Callable[[], bool], on_published: Callable[[int], None]) -> None:
-        """Upload the input items that were read since the last call, so that all processes of
-        the batch job can run them.
+        """Upload a batch job's new input lines to the server, where all workers can read them.
 
-        ``on_published(partition)`` is called after items were added to a partition. The upload stops early if
-        ``may_go_on()`` returns False. After `StaleToken`, `LeaseLost`, `Unavailable` or `OutcomeUnknown`, call
-        this again to upload the rest.
+        The lines are spread over numbered partitions. ``on_published(partition)`` is called for each one that got new
+        lines. The upload stops early if ``may_go_on()`` returns False.
+
+        After a lost lease or a connection error, call this again to upload the rest.
         """
         partitions = self._given.unpublished(state.partitions)
         lease = _lock(self._records, may_go_on) if partitions else None
@@ -91,21 +91,20 @@ class StreamPublisher:
                         on_published(partition)
 
     def _learn(self, state: JobState, partition: int, blocks: int) -> None:
-        """Read the items that the server already has in one ``partition`` of a batch job, to
-        avoid uploading them again.
+        """Download the input lines that a batch job already has in one ``partition`` of its storage, to
+        avoid uploading duplicates.
 
-        The server stores items in numbered blocks, and ``blocks`` is how many there are now. Only blocks that this
-        process has not seen yet are read.
+        ``blocks`` is the number of stored chunks. Chunks that this process has seen before are skipped.
         """
         for number in range(self._read.get(partition, 0) + 1, blocks + 1):
             self._given.mark_published(read_block(self._records, state, partition, number)[1])
             self._read[partition] = number
 
     def _blocks(self, state: JobState, partition: int) -> Iterator[list[JobItem]]:
-        """Yield the input items of a batch job that still have to be uploaded to ``partition``,
-        one block (list) at a time.
+        """Yield chunks of a batch job's input lines for the caller to upload. Only lines that belong to ``partition``,
+        one slice of the job, are included.
 
-        Upload each block before asking for the next one. Asking for the next block marks the previous one as uploaded.
+        Upload each chunk before asking for the next, because asking marks it as uploaded.
         """
         while block := self._given.next_block(partition, state.partitions):
             yield block
@@ -114,9 +113,8 @@ class StreamPublisher:
 
 
 def _lock(records: JobRecords, may_go_on: Callable[[], bool]) -> Lease | None:
-    """Acquire the lock that lets one process at a time add items to a job, and return its lease.
-
-    Return None if ``may_go_on()`` returns False before the lock is acquired.
+    """Acquire the lock that lets only one process at a time upload input to a batch job. Return its lease, or None if
+    ``may_go_on()`` returns False first.
     """
     lock = records.lock("in")
     while may_go_on():
@@ -142,10 +140,10 @@ def read_block(
 
 
 def _add(opened: OpenCell, missing: Iterator[list[JobItem]], may_go_on: Callable[[], bool]) -> bool:
-    """Upload more input items to one partition of a batch job, and return whether any were stored.
+    """Append chunks of a batch job's input lines to a record on the server. Return whether anything was written.
 
-    The argument ``opened`` is the partition's item list on the server, opened for writing. The iterator ``missing``
-    yields the new items in blocks. The upload stops early if ``may_go_on()`` returns False.
+    ``missing`` yields the chunks, and ``opened`` is the write handle for the record. Stop early if
+    ``may_go_on()`` returns False.
     """
     before = published = PublishedInput.load(opened.value)
     for block in missing:
@@ -160,10 +158,11 @@ def _add(opened: OpenCell, missing: Iterator[list[JobItem]], may_go_on: Callable
 def _differing(
     state: JobState, published: Mapping[int, PublishedInput] | Sequence[PublishedInput], given: JobInput
 ) -> Iterator[int]:
-    """Yield the number of each partition of a batch job in which the local input differs from what the server has.
+    """Compare a batch job's local input, ``given``, with the server's copy, and yield the numbers of
+    the partitions that differ.
 
-    ``given`` is the local input. ``published`` has a fingerprint of the server's items for each partition. Partitions
-    without any local items are skipped.
+    Both are split into partitions by hash. ``published`` has the server's checksum for each. Partitions that are
+    empty locally are skipped.
     """
     for partition, fingerprint in enumerate(given.fingerprints(state.partitions)):
         if fingerprint.items and fingerprint != published[partition].fingerprint:
@@ -173,10 +172,9 @@ def _differing(
 def _missing(
     records: JobRecords, state: JobState, partition: int, published: PublishedInput, given: JobInput
 ) -> Iterator[list[JobItem]]:
-    """Yield lists of the items that still have to be uploaded to one ``partition`` of a batch job.
+    """Yield, in chunks, the lines of a batch job's local input ``given`` that the server does not have yet.
 
-    ``given`` holds the items that the user supplied to this process. ``published`` says how much the server already has
-    in that partition. The job's ``records`` and ``state`` are used to read those stored items.
+    Only ``partition``, one slice of the input, is compared. ``published`` says how many chunks the server has for it.
     """
     numbers = range(1, published.blocks + 1)
     known = (bytes.fromhex(one.id) for n in numbers for one in read_block(records, state, partition, n)[1])

@@ -46,7 +46,9 @@ NOTES = "notes"
 
 
 class JobRecords:
-    """The stored data of one job: its state, its members, its items and their outcomes."""
+    """Reads and writes what the server stores about one batch job: its state, worker
+    processes, input items and results.
+    """
 
     def __init__(self, client: Client, job: str, ttl_s: float | None = None) -> None:
         check_name(job, "job's name")
@@ -58,12 +60,12 @@ class JobRecords:
     # The following methods read and change the stored state of the job as a whole.
 
     def state(self) -> JobState | None:
-        """Read the batch job's shared state from the engine. Return None if the job does not exist."""
+        """Read this batch job's state from the server. Return None if the job does not exist."""
         value = self._job_cell().read([]).value
         return None if value is None else JobState.load(value)
 
     def existing_state(self) -> JobState:
-        """Return the present state of the job. Raises `Misuse` if the engine has no such job."""
+        """Read this batch job's state from the server. Raises `Misuse` if the job does not exist."""
         state = self.state()
         if state is None:
             raise Misuse(f"there is no job {self.job!r} on this engine: check its name, --engine and --namespace")
@@ -79,27 +81,24 @@ class JobRecords:
         retry_dead: bool = False,
         command: str = "",
     ) -> tuple[JobState, Share]:
-        """Join the batch job as a worker process, and create the job if it does not exist.
+        """Join a batch job as a worker process, and create the job if it does not exist.
 
-        The job's items are split into partitions, and each worker takes some of them. ``partitions`` is how many there
-        should be. Raises `Misuse` if the job exists with a different number.
-
-        The callback ``join(state)`` must add this process to the group of workers. This method returns the job's state
+        The callback ``join(state)`` must add this process to the job's workers. Return the job's state
         and the callback's result.
 
-        Pass ``again=True`` to start a finished job over, if it has no workers. Pass a hash of this process's command as
-        ``command=``. It is stored if this call starts the job.
+        Raises `Misuse` if the job exists with a different number of ``partitions``.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
             stored = None if opened.value is None else JobState.load(opened.value)
             state = stored or JobState(partitions or PARTITIONS)
             if state.old is not None:
-                # The process that restarted the job may have died before it deleted the records of the
-                # previous run, so delete them now.
+                # Rerunning a batch job from scratch deletes its old items and results. The process that began the
+                # rerun may have died halfway, so finish the deletion now.
                 self._delete_generation(*state.old)
                 state = replace(state, old=None)
             others = self.members(state).members()
+            # `again` asks to rerun a finished batch job from scratch. That is allowed only if it has no workers.
             if stored is not None and again and not others and self._is_finished(state):
                 state = replace(
                     state,
@@ -111,6 +110,7 @@ class JobRecords:
             if not others or state.stop:
                 state = replace(state, session=state.session + 1, stop="")
             state = replace(state, inputs=state.inputs + has_input, retrials=state.retrials + retry_dead)
+            # The process that starts a batch job stores `command`, a hash of its command line.
             begins = stored is None or state.generation != stored.generation
             notes = [Change(NOTES, JobNotes(state.generation, command).dump())] if begins else []
             opened.put(state.dump(), notes)
@@ -119,8 +119,8 @@ class JobRecords:
             return state, join(state)
 
     def check_partitions(self, state: JobState, partitions: int | None) -> None:
-        """Raise `Misuse` if the requested number of ``partitions`` differs from the number that the existing job
-        has. None is always accepted.
+        """Raise `Misuse` if this batch job's items are already split into a different number of ``partitions`` than
+        requested. None is always accepted.
         """
         if partitions is not None and partitions != state.partitions:
             raise Misuse(
@@ -129,10 +129,10 @@ class JobRecords:
             )
 
     def stop(self, session: int, why: str) -> None:
-        """Tell all processes that are working on the batch job to stop, and store the reason ``why``.
+        """Tell all worker processes of this batch job to stop, and store the reason ``why``.
 
-        Each run of the job has a number, and ``session`` says which run to stop. If a newer run has already
-        begun, this call does nothing.
+        A job can be started several times, and ``session`` is the number of the run to stop. A
+        newer run is not affected.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
@@ -142,19 +142,17 @@ class JobRecords:
                     opened.put(replace(state, stop=why).dump())
 
     def notes(self, state: JobState) -> JobNotes:
-        """Read a batch job's `JobNotes` from the server: a hash of the job's command, and the failed
-        items that made the job stop.
+        """Read a batch job's notes from the server: a hash of its command line, and the failed items that stopped it.
 
-        The result is empty if the job was restarted from scratch after they were saved. The job's current
-        ``state`` is needed to detect that.
+        Notes from before the job was last rerun from scratch are ignored.
         """
         return JobNotes.load(self._job_cell().read([NOTES]).entries.get(NOTES), state)
 
     def change_notes(self, state: JobState, change: Callable[[JobNotes], JobNotes]) -> None:
-        """Update the notes stored with a batch job, which hold its failed items and a hash of its command.
+        """Replace a batch job's `JobNotes` on the server with ``change(old_notes)``. The notes hold the job's failed
+        items and a hash of its command line.
 
-        The function ``change`` takes the current `JobNotes` and returns the new ones. ``state`` is the job's state as
-        the caller last read it. If the job has been restarted from scratch since then, nothing is changed.
+        Do nothing if the job has been rerun from scratch since the caller read ``state``.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
@@ -163,9 +161,8 @@ class JobRecords:
                 opened.set(NOTES, change(notes).dump())
 
     def members(self, state: JobState) -> Partitions:
-        """Return the group of processes that work on this batch job.
-
-        The group is a `Partitions` object, which divides the job's partitions among the processes that join it.
+        """Return the group that a process joins to work on this batch job. The group divides
+        the work among its members.
         """
         return self.client.partitions(self._group_name, state.partitions, self.ttl_s)
 
@@ -174,9 +171,8 @@ class JobRecords:
         return f"each:{self.job}"
 
     def publishers(self) -> Group:
-        """Return the `Group` of the processes that are still adding input items to this job.
-
-        The job cannot be finished while this group has members.
+        """Return the group of processes that are still uploading input items for this batch job. The job is not
+        finished until this group is empty.
         """
         return self.client.group(f"each:publishing:{self.job}")
 
@@ -195,7 +191,9 @@ class JobRecords:
             return items
 
     def delete(self) -> None:
-        """Delete all data of this job from the engine. No process may be working on the job any more."""
+        """Delete all data of this batch job from the server. Call this only after all its
+        worker processes have stopped.
+        """
         state = self.state()
         if state is not None:
             for generation, partitions in [(state.generation, state.partitions), *([state.old] if state.old else [])]:
@@ -218,8 +216,8 @@ class JobRecords:
         numbers = None if known is None else known.unfinished
         counters = dict(enumerate(known.counters)) if known is not None else {}
         published = dict(enumerate(known.published)) if known is not None else {}
-        # Read the counts of finished items before the counts of all items. Items may be added between the two reads, so
-        # the opposite order could make an unfinished job look finished.
+        # The order of these two reads matters, because a batch job can get new items at any time. Read how many items
+        # are finished first, and the total second. An outdated total could make the job look complete.
         counters |= {p: PartitionCounters.load(value) for p, value in self._values(self._outcome_name, state, numbers)}
         published |= dict(self.published(state, numbers))
         return JobCounters(tuple(published.values()), tuple(counters.values()), state.retrials)
@@ -227,11 +225,9 @@ class JobRecords:
     def published(
         self, state: JobState, partitions: Sequence[int] | None = None
     ) -> Iterator[tuple[int, PublishedInput]]:
-        """Read how many input items have been published, that is, uploaded, to each partition of a batch job.
+        """Read how many input items have been uploaded to each partition of a batch job.
 
-        Return pairs of a partition number and a `PublishedInput`, which has the count and a hash of the
-        items. ``state`` is the job's state, which says which run of the job to read. If ``partitions`` is
-        None, all partitions are read.
+        Return (partition number, `PublishedInput`) pairs. If ``partitions`` is None, read all partitions.
         """
         return ((p, PublishedInput.load(value)) for p, value in self._values(self._input_name, state, partitions))
 
@@ -257,20 +253,14 @@ class JobRecords:
         return self.client.lock(f"each:{what}:{self.job}", ttl_s=self.ttl_s)
 
     def input_cell(self, state: JobState, partition: int) -> Cell:
-        """Return a handle for reading and writing the input items that the server stores for one
-        ``partition`` of a batch job.
-
-        The items are stored in blocks, one key-value entry per block. ``state`` is the job's state, which says
-        which run of the job is meant.
+        """Return a handle to the server's key-value record that holds the input items of one ``partition`` of a batch
+        job. Each entry holds a block of items.
         """
         return self.client.cell(self._input_name(state, partition))
 
     def outcome_cell(self, state: JobState, partition: int) -> Cell:
-        """Return the `Cell`, a key-value record on the server, that stores the results for one
-        ``partition`` of a batch job.
-
-        The record has an entry for each completed or failed item. A job that is rerun from scratch gets new records,
-        and the job's ``state`` selects the current one.
+        """Return a handle to the server's key-value record that holds the results of one ``partition`` of a batch job.
+        Each completed or failed item has an entry.
         """
         return self.client.cell(self._outcome_name(state, partition))
 

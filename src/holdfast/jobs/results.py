@@ -12,10 +12,10 @@ from .records import JobRecords
 
 
 def completions(records: JobRecords) -> Iterator[dict[str, Any]]:
-    """Yield a dictionary for each completed item of a batch job.
+    """Yield a dictionary for each completed item of a batch job: the item, its output, and the
+    process that completed it.
 
-    The dictionary has the item, its command's output, and the process that completed it. Its ``cut`` field is True if
-    the stored output was truncated. Raises `Misuse` if the engine has no such job.
+    The field ``cut`` is True if the output was truncated. Raises `Misuse` if the job does not exist.
     """
     state = records.existing_state()
     for partition, counters in enumerate(records.count(state).counters):

@@ -25,25 +25,24 @@ TIMED_OUT = 124
 
 @dataclass(frozen=True)
 class CommandOutcome:
-    """The result of running a batch job's command once, for one or more input items.
-
-    ``code`` is the exit code. ``outputs`` has the output for each item, if output was collected. ``cut``
-    has the indexes of the outputs that were too long. ``stopped`` is True if holdfast ended the command
-    because it was no longer needed.
-
-    ``note`` describes any problem that the exit code does not explain. If there is a note although the exit code is 0,
-    the items were processed but their output was lost.
-    """
+    """The exit code and output from running a batch job's command once, for one or more input items."""
 
     code: int
+    # The command's output for each input item, if output was collected.
     outputs: tuple[str, ...] = ()
+    # The indexes of the entries in `outputs` that were truncated.
     cut: tuple[int, ...] = ()
+    # True if the command was cancelled instead of running to its end.
     stopped: bool = False
+    # An error message, such as "timed out". With exit code 0, it says why the command's output was lost.
     note: str = ""
 
 
 class RunningCommand:
-    """One run of a job's command. Other threads may stop it at any time, even before it has started."""
+    """One execution of the user's command in a batch job, as a child process.
+
+    Any thread may call `stop` at any time. If that happens before `run`, the command never starts.
+    """
 
     def __init__(self, command: JobCommand) -> None:
         self._command = command
@@ -60,10 +59,11 @@ class RunningCommand:
         stdout: int | None = None,
         stderr: int | None = None,
     ) -> CommandOutcome:
-        """Run the job's command on the input items ``lines``, wait for it to end, and return the outcome.
+        """Run the user's command as a child process, wait for it to end, and return the outcome. ``lines`` are the
+        batch job's input items to process.
 
-        The command writes to the file descriptors ``stdout`` and ``stderr``, by default to those of this process.
-        Raises `CannotStart` if the command cannot be started for a reason that does not depend on the items.
+        ``stdout`` and ``stderr`` are file descriptors, by default those of this process. Raises `CannotStart` if no
+        item could ever be run, for example because the program is missing.
         """
         try:
             arguments = self._command.arguments(lines)
@@ -97,9 +97,7 @@ class RunningCommand:
 
     @contextlib.contextmanager
     def _time_limit(self) -> Generator[None]:
-        """Stop the running command if the ``with`` block takes longer than the timeout that is set for
-        each of the job's commands.
-        """
+        """Stop the child process if the ``with`` block takes longer than the configured timeout."""
         if self._command.timeout_s is None:
             yield
             return
@@ -116,9 +114,10 @@ class RunningCommand:
             self._timed_out = self._end()
 
     def stop(self) -> None:
-        """End the command and all processes that it started: SIGTERM first, SIGKILL after `GRACE_S`.
+        """Stop the child process and all processes that it started: SIGTERM first, then
+        SIGKILL after `GRACE_S` seconds.
 
-        A command that has ended by itself keeps its outcome.
+        A child that has already exited is not reported as stopped.
         """
         with self._lock:
             self._stopped = self._stopped or self._process is None or self._ending is not None or self._end()
@@ -136,7 +135,7 @@ class RunningCommand:
         return True
 
     def kill(self) -> None:
-        """Kill the command and all processes that it started, unless it has ended by itself."""
+        """Kill the child process and all processes that it started. Do nothing if the child is not running."""
         with self._lock:
             if self._process is not None and not _has_ended(self._process):
                 self._stopped = True
@@ -163,10 +162,10 @@ class RunningCommand:
         return subprocess.Popen(arguments, process_group=0, pass_fds=files, **options)  # type: ignore[call-overload,no-any-return]
 
     def _not_started(self, name: bytes, error: OSError) -> CommandOutcome:
-        """Convert the ``error`` from starting the program ``name`` into a failed outcome for the current job items.
+        """Return a failed outcome for items of a batch job, because starting the program ``name`` raised ``error``.
 
-        Raises `CannotStart` instead if the error would occur for any item: the program is missing or not executable,
-        and its name does not depend on the item.
+        Raises `CannotStart` instead if every item would fail: all items use the same program, and it is
+        missing or not executable.
         """
         trouble = CannotStart(os.fsdecode(name), error)
         depends_on_items = "{}" in self._command.argv[0]

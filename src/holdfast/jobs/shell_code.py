@@ -47,8 +47,8 @@ OBSCURE = re.compile(
             # This matches shell syntax that is hard to analyse: backticks, here-documents, special
             # quotes, arithmetic and comments.
             r"`|<<|\$['\"\[]|\(\(|\\\{\}|(?:^|[\s;&|(])#",
-            # This matches the placeholder {} inside an array index or inside ${...}. The shell might execute the text
-            # that is substituted there.
+            # A batch job replaces {} in the user's shell script with an input item. This matches {} inside an array
+            # index or ${...}, where the shell might execute the item as code.
             r"\w\[[^]]*\{\}|\$\{[^}]*\{\}",
             rf"\[\[.*\s{COMPARISON}\s|\[\s+-v\b|\b(?:printf|test)\s+-v\b",
             r"\b(?:eval|trap|alias|source|let|declare|typeset|unset|ssh|rsh|su|watch|parallel|system|popen)\b",
@@ -97,14 +97,11 @@ def protected(argv: Sequence[str]) -> tuple[tuple[str, ...], frozenset[int]]:
 
 
 def _code(argv: Sequence[str]) -> tuple[str, int, bool] | None:
-    """Find the shell script in the command line ``argv`` that contains the placeholder ``{}``,
-    as in ``sh -c 'gzip {}'``.
+    """Find an argument in ``argv`` that is a shell script containing the placeholder ``{}``, as in ``sh -c 'gzip {}'``.
+    A bare ``{}`` does not count, since the user then intends to run the substituted text.
 
-    Return None if there is none. Otherwise return the shell's name, the script's index in ``argv``, and
-    whether holdfast can parse the script. That is True for shells like sh and bash, and False for others, such
-    as fish or a shell behind ssh.
-
-    A script that is just ``{}`` does not count, since the user then wants the input items to be run as code.
+    Return (shell name, index of the argument, whether holdfast can parse that shell's syntax), or None
+    if there is no such script.
     """
     has_part = [number for number, one in enumerate(argv) if "{}" in one and one != "{}"]
     for number, argument in enumerate(argv):
@@ -165,15 +162,15 @@ def with_references(code: str) -> str | None:
         return None
     references = {"'": f"""'"{REFERENCE}"'""", '"': REFERENCE, ")": f'"{REFERENCE}"'}
     done: list[str] = []
-    # `ends` is a stack of the characters that will close the currently open quotes and parentheses. The top level of
-    # the script is treated as if it were in parentheses.
+    # While we scan the shell script, this stack holds the closing character of each open quote or parenthesis. The
+    # bottom entry is never popped, and stands for unquoted text.
     ends = [")"]
     number = 0
     while number < len(code):
         letter, end = code[number], ends[-1]
         if len(ends) > 1 and CASE.match(code, number):
-            # Give up on rewriting this script. A shell `case` statement contains unmatched ")" characters, so we could
-            # no longer tell where parentheses end.
+            # A shell `case` statement contains unmatched ")" characters, which would confuse this parser. Return None
+            # to say that the script cannot be rewritten safely.
             return None
         if code.startswith("{}", number):
             done.append(references[end])

@@ -52,11 +52,7 @@ class JobState:
 
 
 class PartitionCounters(NamedTuple):
-    """Counters that record the progress of one partition of a batch job, such as how many
-    items are done or have failed.
-
-    Some of them refer to blocks: a partition's items are stored in blocks, which are numbered from 1.
-    """
+    """The progress of one partition of a batch job's items, such as how many are done and how many have failed."""
 
     done: int = 0
     """How many items are completed."""
@@ -79,40 +75,35 @@ class PartitionCounters(NamedTuple):
 
     @staticmethod
     def load(data: bytes | None) -> PartitionCounters:
-        """Decode the progress counters of one partition of a job from JSON. All counters are
-        zero if ``data`` is empty.
+        """Decode a batch job's progress counters for one partition from JSON. If ``data`` is None or
+        empty, all counters are zero.
         """
         return PartitionCounters(*json.loads(data)) if data else PartitionCounters()
 
     def dump(self) -> bytes:
-        """Serialize these progress counters to JSON bytes, for storing on the server."""
+        """Encode a batch job's progress counters for one partition as JSON."""
         return json.dumps(self).encode()
 
     def dead(self, retrials: int) -> int:
-        """Return how many items in this partition of a batch job have been given up as failed (dead letters).
+        """Return how many items in this partition of a batch job have failed permanently (dead letters).
 
-        The user can ask to retry all such items, and ``retrials`` is the job's current count of those requests. The
-        result is 0 if there is a new request that this partition has not handled yet.
+        ``retrials`` is how often the user has asked to retry failed items. After a new request, those items are pending
+        again, so the result is 0.
         """
         return self.failed if self.retrial == retrials else 0
 
 
 class PublishedInput(NamedTuple):
-    """A summary of the input items that the server stores for one partition of a batch job.
-
-    ``fingerprint`` holds the number of items and a hash of them. ``blocks`` is the number of blocks in
-    which the items are stored.
-    """
+    """The count and hash of the input items that have been uploaded to one partition of a batch job."""
 
     fingerprint: InputFingerprint = InputFingerprint()
+    # The server stores a batch job's input items in blocks. This is how many blocks this partition has.
     blocks: int = 0
 
     @staticmethod
     def load(data: bytes | None) -> PublishedInput:
-        """Decode a `PublishedInput` from JSON. It summarizes the items that were uploaded to
-        one partition of a batch job.
-
-        If ``data`` is None or empty, the result describes a partition without items.
+        """Decode the JSON summary of a batch job's input for one partition. If ``data`` is None or empty, return
+        a summary with zero items.
         """
         if not data:
             return PublishedInput()
@@ -120,13 +111,15 @@ class PublishedInput(NamedTuple):
         return PublishedInput(InputFingerprint(*fingerprint), blocks)
 
     def dump(self) -> bytes:
-        """Encode this summary of a partition's stored items as JSON."""
+        """Encode this summary of a batch job's input, such as its item count and hash, as JSON."""
         return json.dumps(self).encode()
 
 
 @dataclass(frozen=True)
 class JobCounters:
-    """The progress of a job: for each partition, how many items were added, and how many have completed or failed."""
+    """The progress of a batch job, whose items are split into partitions. It counts the uploaded, completed and
+    failed items of each partition.
+    """
 
     published: tuple[PublishedInput, ...]
     counters: tuple[PartitionCounters, ...]
@@ -149,15 +142,15 @@ class JobCounters:
 
     @property
     def unfinished(self) -> list[int]:
-        """The numbers of the job's partitions that still have items to run."""
+        """The indexes of this batch job's partitions that still have items to process."""
         return [partition for partition in range(len(self.counters)) if self.is_unfinished(partition)]
 
     def is_unfinished(self, partition: int) -> bool:
-        """Return whether a partition of the batch job still has items to run."""
+        """Return whether one ``partition`` of a batch job's input has items that have neither
+        succeeded nor failed permanently.
+        """
         return self.incomplete(partition) > self.counters[partition].dead(self.retrials)
 
     def incomplete(self, partition: int) -> int:
-        """Return how many items in a partition of the job have not succeeded: those still to be
-        run, and those that failed.
-        """
+        """Return how many items in one ``partition`` of a batch job's input are still pending or have failed."""
         return self.published[partition].fingerprint.items - self.counters[partition].done

@@ -19,14 +19,10 @@ def summarize(
     counters: JobCounters,
     is_given: Callable[[str], bool] | None = None,
 ) -> None:
-    """Fill in ``summary`` with the totals of a whole batch job, across all processes that worked on it.
+    """Fill in ``summary`` with a batch job's totals and failed items, across all its worker processes.
 
-    ``records`` gives access to the job's data on the server. ``state`` and ``counters`` are the job's
-    latest state and item counts.
-
-    A failed item no longer counts as a failure if the user has rerun the job without it. The optional
-    callback ``is_given(id)`` returns whether an item is still in the input. By default, that
-    information is read from the server.
+    Failed items that the user has since removed from the job's input are not counted. The optional callback
+    ``is_given(id)`` returns False for such items. Without it, the server is asked.
     """
     summary.items = counters.items
     summary.dead = counters.failed
@@ -41,7 +37,7 @@ def summarize(
             elif len(summary.failures) < LISTED:
                 summary.failures.append({**one.to_dict(), **record})
             elif is_given is None and not left_out:
-                # The summary already lists the maximum number of failures. The only reason to go on would be to count
-                # the items in `left_out`, and there are none.
+                # The list of failed items to show is full, and no item has to be subtracted from the failure count. So
+                # the remaining items need not be read.
                 break
     summary.failed = counters.failed - unlisted + stopped_here

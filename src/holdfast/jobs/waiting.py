@@ -39,22 +39,19 @@ POLL_MAX_S = 1.0
 
 
 def wait_for_input(given: JobInput, is_interrupted: Callable[[], bool], tell: Callable[[str], None]) -> None:
-    """Wait for the first item of a batch job's input, and then briefly for the rest. A background thread reads
-    that input into ``given``.
+    """Wait for the first item of a batch job's input ``given``, which a background thread is reading. Then
+    wait briefly for the rest.
 
-    It pays to have the whole input: the caller can then check in one step whether the server already has those items.
-
-    The wait for the rest normally lasts at most `READ_S` seconds. While items keep arriving very fast, as from a file,
-    it is extended to about `FAST_S` seconds.
-
-    Return early if the input ends, or if ``is_interrupted()`` is true. If the first item takes long to arrive, call
-    ``tell`` with a message for the user.
+    Return early if the input ends or ``is_interrupted()`` is true. If the first item is slow to arrive, call ``tell``
+    with a message for the user.
     """
     silent_until = monotonic() + SILENT_S
     while not is_interrupted() and not given.wait_for_items(0.2):
         if silent_until < monotonic():
             silent_until = float("inf")
             tell("still waiting for the first item on stdin; with < /dev/null this process joins without items")
+    # Wait longer while a batch job's input arrives very fast, as from a file. With the complete input, the caller can
+    # check in one step whether it was already uploaded.
     fast_until = monotonic() + FAST_S
     while True:
         count, until = len(given), monotonic() + READ_S
@@ -71,10 +68,10 @@ def wait_for_others(
     wake: ThreadQueue[None],
     is_interrupted: Callable[[], bool],
 ) -> bool:
-    """Wait until another process adds items to the batch job or restarts it, and return True.
+    """Wait until another process changes a batch job, for example by adding items.
 
-    This polls until the job's state differs from ``known``, the state in which there was nothing to do. Give up and
-    return False when the deadline ``until`` passes or ``is_interrupted()`` returns true.
+    Poll the server, and return True once the job's state differs from ``known``. Return False if the deadline ``until``
+    passes or ``is_interrupted()`` is true.
     """
     delay_s = POLL_MIN_S
     while not is_interrupted():

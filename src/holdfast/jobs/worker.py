@@ -38,14 +38,11 @@ LEFT_OUT = "left out of this run, since this item failed before and is no longer
 
 
 class ItemRunner:
-    """A runner that executes a batch job's command for each item, and records the outcome. All worker threads of a
+    """Runs the user's command for each input item of a batch job, and records the outcomes. All worker threads of a
     process share one instance.
 
-    Among the constructor's arguments:
-
-    * ``tell`` is called with a message for the user when an item fails permanently.
-    * ``wake`` is called to make the process's main loop check the job's state.
-    * ``printer`` prints the command's output. If it is None, the command writes directly to this process's output.
+    ``tell`` shows a message to the user. ``wake`` makes the main thread check the job's state. If ``printer`` is None,
+    the command's output is not captured.
     """
 
     def __init__(
@@ -59,10 +56,10 @@ class ItemRunner:
         wake: Callable[[], None],
         printer: OutputPrinter | None,
     ) -> None:
-        self.is_unused = True  # True until this runner first runs the job's command.
+        self.is_unused = True  # True until the user's command is first run.
         self.earlier = EarlierFailures()
-        # This holds the failed items that have stopped the job, as {item id: the command's exit code}. Entries are
-        # removed when they are saved to the server.
+        # A batch job can stop because its command failed for an input item. This maps the ids of such items to their
+        # exit codes, until they are saved on the server.
         self.stopped_by: dict[str, int] = {}
         self._records = records
         self._command = command
@@ -75,8 +72,8 @@ class ItemRunner:
         self._printer = printer
 
     def work(self) -> None:
-        """Run the loop of a worker thread: load items of the job or run the command for them, until this
-        process stops working on the job.
+        """Run one worker thread of a batch job until this process stops working on the job. The thread fetches input
+        items from the server, and runs the user's command for them.
         """
         while (task := self._partitions.next_task(self._command.batch, self._command.room)) is not None:
             try:
@@ -92,8 +89,8 @@ class ItemRunner:
     def _load(self, part: OwnedPartition) -> None:
         items: list[JobItem] | None = []
         try:
-            # Before the first load of a partition, check that the job is still running. The partition's previous owner
-            # may have just stopped the job because an item failed. Loading now would run that item again.
+            # Do not start on a new partition of a batch job if the job has been stopped. Another worker may have just
+            # stopped it because an item in this partition failed. We would run that item again.
             if part.is_open or not self._is_stopped():
                 items = part.load(self._partitions.state)
         except (StaleToken, LeaseLost):
@@ -112,8 +109,8 @@ class ItemRunner:
         return stopped
 
     def _run(self, task: WorkerTask) -> None:
-        """Run the job's command for the items in ``task``. Record the outcome, or schedule a
-        retry if the command failed.
+        """Run the user's command for the batch job items in ``task``, and record the outcome. If the command fails and
+        has retries left, schedule a retry instead.
         """
         part, items, tries = task
         items = [one for one in items if self._is_wanted(part, one, tries)]
@@ -123,7 +120,7 @@ class ItemRunner:
         if outcome.code == 0:
             self._record(part, items, tries + 1, outcome)
             if outcome.note:
-                self._lose_output(items, outcome)
+                self._report_lost_output(items, outcome)
         elif tries < self._settings.retry:
             pause_s = min(RETRY_MAX_S, RETRY_MIN_S * 2**tries) * (0.5 + random.random() / 2)
             self._partitions.retry(part, items, tries + 1, pause_s)
@@ -132,14 +129,10 @@ class ItemRunner:
                 self._fail(part, one, tries + 1, outcome)
 
     def _is_wanted(self, part: OwnedPartition, item: JobItem, tries: int) -> bool:
-        """Return True if a batch job's command should be run for ``item`` now. Otherwise dispose of
-        the item, and return False.
+        """Return whether to run ``item`` of a batch job now.
 
-        A new item is always run. An item that failed in an earlier run is run only if the user has supplied
-        it again. While that is still unknown, the item is requeued. If the user has not supplied it, the
-        item is recorded as failed.
-
-        ``part`` is the item's partition, and ``tries`` counts the attempts to run the item.
+        An item that failed in an earlier run is retried only if it is also in this run's input. If it is not, record it
+        as failed again. If that is not known yet, requeue it.
         """
         action = self.earlier.action(item)
         if action is ItemAction.WAIT:
@@ -150,10 +143,9 @@ class ItemRunner:
         return action is ItemAction.RUN
 
     def _outcome(self, part: OwnedPartition, items: Sequence[JobItem], tries: int) -> CommandOutcome | None:
-        """Run the job's command once for ``items``, print its output, and return the outcome.
+        """Run the user's command once for ``items`` of a batch job, print its output, and return the outcome.
 
-        Return None without running it if this process is stopping, or if the items' partition ``part`` is lost or being
-        given up. ``tries`` is the number of earlier attempts.
+        Return None without running it if this process is stopping, or is no longer responsible for these items.
         """
         command = RunningCommand(self._command)
         self._partitions.commands[command] = part
@@ -173,9 +165,9 @@ class ItemRunner:
         finally:
             del self._partitions.commands[command]
 
-    def _lose_output(self, items: Sequence[JobItem], outcome: CommandOutcome) -> None:
-        """Report that the command succeeded for ``items``, but that its output was lost. Stop the job
-        unless ``keep_going`` is set.
+    def _report_lost_output(self, items: Sequence[JobItem], outcome: CommandOutcome) -> None:
+        """Tell the user that ``items`` of a batch job were processed, but their output was lost. Stop the job unless
+        the setting ``keep_going`` is on.
         """
         why = f"CMD has run for {len(items)} items, from {items[0].text!r} on, but {outcome.note}"
         self._tell(why)
@@ -185,10 +177,9 @@ class ItemRunner:
             self._stop(why)
 
     def _record(self, part: OwnedPartition, items: Sequence[JobItem], tries: int, outcome: CommandOutcome) -> None:
-        """Mark ``items`` of a batch job as completed on the server, and count them in this process's statistics.
+        """Mark ``items`` of a batch job as completed on the server, and update this process's statistics.
 
-        The server refuses the write if this process no longer owns ``part``, the items' partition. The items are then
-        counted as refused instead.
+        If this process has lost its lease on the items, the server refuses the write, and they may be run again.
         """
         left = len(items)
         try:
@@ -229,8 +220,8 @@ class ItemRunner:
         self._stop(why)
 
     def _list_as_dead(self, part: OwnedPartition, item: JobItem, tries: int, outcome: CommandOutcome) -> None:
-        """Put a failed item on the job's dead-letter list, unless this process no longer owns the
-        item's partition ``part``.
+        """Put a failed ``item`` on a batch job's dead-letter list. The write is skipped if this process has lost its
+        lease on the item's partition ``part``.
         """
         try:
             part.fail(item, outcome, tries)
@@ -238,8 +229,8 @@ class ItemRunner:
             self._partitions.discard(part)
 
     def _stop(self, why: str) -> None:
-        """Mark the job as failed for the reason ``why``, and start no more items in this process. The main thread then
-        stops the job in all other processes.
+        """Mark the batch job as failed for the reason ``why``, and start no more work in this process. The main thread
+        then tells the other worker processes to stop.
         """
         with self._summary_lock:
             self._summary.why = self._summary.why or why

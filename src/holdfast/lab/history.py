@@ -132,20 +132,19 @@ class CorruptHistory(HoldfastError, ValueError):
 class Writer:
     """A writer that appends the events of one test process to a JSON Lines file in ``folder``. ``who``
     is the name of that process.
-    """
 
-    # Threads may share a writer. An event that was written is not lost if the process is killed. A process that is
-    # started again writes a new file, such as `w3-2.jsonl` after `w3.jsonl`.
+    It is thread-safe. Written events survive even if the process is killed.
+    """
 
     def __init__(self, folder: str | os.PathLike[str], who: str) -> None:
         self.who = who
+        # A restarted test process gets a new log file, such as `w3-2.jsonl` after `w3.jsonl`.
         self.path, self._file = _create(Path(folder), who)
 
     def __call__(self, what: str, *, at: float | None = None, **fields: Any) -> Event:
-        """Append an event of the kind ``what`` to this process's history file, and return the event.
+        """Append an event of the kind ``what`` to this test process's event log, and return the event.
 
-        Keyword arguments become fields of the event. By default, its time ``at`` is now, and its field ``who``
-        is the name of this process.
+        Keyword arguments become fields of the event. Its time defaults to now, and its process name to this process.
         """
         event: Event = {"at": now() if at is None else at, "what": what, "who": self.who, **fields}
         line = to_line(event)
@@ -253,7 +252,7 @@ def write(path: str | os.PathLike[str], events: Iterable[Event]) -> None:
 
 
 def in_words(event: Event, origin: float) -> str:
-    """Return a recorded event as a line of text for people."""
+    """Format an event from a test's log as one readable line. Its time is shown in seconds after ``origin``."""
     details = " ".join(f"{name}={value!r}" for name, value in event.items() if name not in ("at", "what", "who"))
     return f"{event['at'] - origin:+.6f} s  {event.get('who', '')} {event['what']} {details}"
 

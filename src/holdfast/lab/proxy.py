@@ -81,7 +81,7 @@ class ProxiedConnection:
         self.reset()
 
     def reset(self) -> None:
-        """Reset the TCP connections to the client and to the server."""
+        """Reset both TCP connections of the proxy: the one to the client and the one to the server."""
         for writer in (self.client, self.server):
             if not writer.transport.is_closing():
                 sock: socket.socket = writer.transport.get_extra_info("socket")
@@ -97,10 +97,10 @@ def every(connection: ProxiedConnection) -> bool:
 
 
 def existing(connection: ProxiedConnection) -> bool:
-    """Match all connections that are open now. Pass this filter to `TcpProxy` to choose which connections get a fault.
+    """Return True for any ``connection``. Pass this predicate to `TcpProxy.silence` to block only the
+    connections that are open now.
 
-    Future connections are not affected. To block those too, pass the filter `every` to `TcpProxy.silence`, which
-    treats that filter specially.
+    With that method's default predicate, `every`, future connections are blocked too.
     """
     return True
 

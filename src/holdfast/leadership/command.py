@@ -86,11 +86,11 @@ class LeaderCommand:
         return reap(self._not_ours)
 
     def run(self, term: LeadershipTerm) -> LeaderCommandOutcome:
-        """Run the leader's command during one ``term`` of leadership, until it and all processes
+        """Run the user's command for one ``term`` as elected leader. Return when it and all processes
         that it started have ended.
 
-        If the leader's lease is about to expire, the processes are terminated before it does. Raises `CannotStart` if
-        the command cannot be started.
+        They are terminated early if the leader's lease is about to expire. Raises `CannotStart` if the
+        command cannot be started.
         """
         self.inbox.clear()
         child = ChildProcess(
@@ -98,8 +98,8 @@ class LeaderCommand:
             self._environment(term),
             self._client,
             inherits=self.inbox.inherits,
-            # If this process is killed, a new leader will soon start the same command elsewhere. So the orphaned child
-            # gets SIGKILL, which unlike SIGTERM it cannot ignore.
+            # Only the elected leader may run this child process. If we are killed, the child must die too, or it would
+            # run alongside the next leader's copy. Unlike SIGTERM, SIGKILL cannot be ignored.
             orphan_signal=signal.SIGKILL,
         )
         running = _LeaderProcess(self, child, term)
@@ -126,7 +126,7 @@ class _LeaderProcess:
 
     def __init__(self, command: LeaderCommand, child: ChildProcess, term: LeadershipTerm) -> None:
         policy = command.policy
-        self.ending = ""  # why the command ended or has to end
+        self.ending = ""  # Why the child process exited or is being stopped, such as a lost lease. Empty until then.
         self.told_to_end = False
         self._command = command
         self._child = child
@@ -136,7 +136,8 @@ class _LeaderProcess:
         self._alive_by = math.inf
         self._kill_at = math.inf
         self._killed = False
-        # These are the ids of the processes that the command left behind and that have already been sent SIGTERM.
+        # The child process may leave processes of its own running when it exits. These are the PIDs of those that we
+        # have already sent SIGTERM.
         self._terminated: set[int] = set()
 
     def begin(self) -> None:
@@ -148,10 +149,10 @@ class _LeaderProcess:
         self._term.note("starting" if waits else "running", "CMD started", serves=not waits)
 
     def supervise(self) -> None:
-        """Wait until the supervised command and all processes that it started have ended.
+        """Wait until the child process and all processes that it started have ended.
 
-        Stop them early if this process may no longer act as the leader, for example because it lost its lease. Also
-        stop them if the command misses its readiness or watchdog timeout.
+        Stop them early if this process must step down as elected leader. Also stop them if the child is late in
+        reporting that it is ready, or still alive.
         """
         command, child = self._command, self._child
         while True:
@@ -202,9 +203,8 @@ class _LeaderProcess:
             _send(self._command.reap(), signal.SIGKILL)
 
     def _is_gone(self) -> bool:
-        """Return whether the command and all processes that it started have ended.
-
-        Processes that the command left behind get SIGTERM.
+        """Return whether the child process and all its descendants have exited. If only descendants remain, also send
+        each of them SIGTERM, once.
         """
         if self._child.process.poll() is None:
             return False

@@ -58,8 +58,8 @@ class LeaderRunner:
             raise Unsupported(
                 "holdfast lead needs a system with POSIX signals, to stop the command if the leader's lease is lost"
             )
-        # By default, a failed renewal could end the leadership before the lease expires. Turn that off here, because
-        # this supervisor decides for itself when to stop the user's command.
+        # Stay the elected leader until the lease really expires, even if a renewal fails. This class watches the expiry
+        # time itself, and stops the user's command before then.
         self._election = client.election(name, ttl_s, on_unsure="keep_until_deadline")
         self._ttl_s = ttl_of(client.capabilities, ttl_s)
         self._signals = SignalHandler()
@@ -154,12 +154,10 @@ class LeaderRunner:
         return LeadershipTerm(leadership, self._policy, self._signals, self._ttl_s)
 
     def _holds_off(self, term: LeadershipTerm) -> bool:
-        """Delay the start of the user's command if the previous leader died without resigning. Return whether the
-        command may still be started.
+        """Wait ``hold_off_s`` seconds if the previous elected leader crashed, because the program that it started may
+        still be running. ``hold_off_s`` is a setting of `RestartPolicy`.
 
-        The previous leader's copy of the command may still be running. The delay is the policy's setting
-        ``hold_off_s``, in seconds. The result is False if this process is no longer the leader, or was
-        asked to stop or to step down.
+        Return False if this process is no longer the leader, or was asked to stop or step down.
         """
         if self._policy.hold_off_s and term.silent:
             self._tell(
@@ -172,8 +170,8 @@ class LeaderRunner:
 
     def _give_up(self, term: LeadershipTerm, *, silently: bool) -> None:
         lost = term.is_lost
-        # With `silently`, the resignation is not recorded, and looks like a crash. The next leader then waits before it
-        # starts its command. That is needed if the command of an earlier, crashed leader may still be running.
+        # A silent resignation looks like a crash, so the next leader waits before it starts work. We need that if our
+        # own wait after the previous leader's crash was cut short.
         term.resign(silently=silently)
         self._tell(f"lost the lead of {self._name}" if lost else f"resigned from {self._name}")
 
@@ -198,11 +196,10 @@ class LeaderRunner:
     # The following methods run the user's command (CMD) while this process leads, and restart it after failures.
 
     def _keep_running(self, term: LeadershipTerm) -> int | None:
-        """Run the user's command during one term as leader. Restart it after failures as often as
-        the restart policy allows.
+        """Run the user's command for one term as elected leader, and restart it after failures as often as allowed.
 
-        Normally return None. If the policy is to run the command only once, return the exit code
-        for `holdfast lead` itself.
+        If the command is configured to run only once, return the code with which this process should
+        exit. Otherwise return None.
         """
         while True:
             ended = self._command.run(term)
@@ -228,7 +225,9 @@ class LeaderRunner:
                 return None
 
     def _count_failure(self) -> int:
-        """Record a failure of the command. Return the number of failures in the last ``window_s`` seconds."""
+        """Record that the supervised child process has failed. Return how often it has failed in the last ``window_s``
+        seconds, a setting of the restart policy.
+        """
         now = monotonic()
         self._failures.append(now)
         while self._failures[0] < now - self._policy.window_s:

@@ -53,7 +53,8 @@ class NotifySocket:
         self._folder = ""
         self.environment = {"HOLDFAST_READY_FD": str(self._writer)}
         with contextlib.suppress(OSError):
-            # A read-only container may have no place for a socket. Then only the pipe is used.
+            # Creating the socket for sd_notify messages can fail, for example in a read-only container. The child
+            # process can then still report its status through a pipe.
             self._folder = tempfile.mkdtemp(prefix="holdfast-")
             path = os.path.join(self._folder, "notify")
             self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)

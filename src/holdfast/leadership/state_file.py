@@ -25,15 +25,11 @@ SILENT_S = 30.0
 
 
 class LeaderState(NamedTuple):
-    """The state of a `holdfast lead` process, as written to a file for health probes.
+    """The state of a process in a leader election, as written to a file for health probes."""
 
-    ``status`` is a human-readable description. ``stands_by`` is whether the process is waiting to become the leader,
-    and ``serves`` is whether the command that it runs as the leader has started and is ready.
-    """
-
-    status: str = "starting"
-    stands_by: bool = False
-    serves: bool = False
+    status: str = "starting"  # a human-readable description
+    stands_by: bool = False  # True while this process is waiting to become the leader
+    serves: bool = False  # True while this process is the leader, and the program that it supervises is ready
 
 
 class StateFile:
@@ -56,9 +52,8 @@ class StateFile:
             raise Misuse(f"the state file {path} cannot be written: {error.strerror}") from error
 
     def say(self, **changes: Any) -> None:
-        """Update the state of this `holdfast lead` process in the file that health probes read.
-
-        Pass the fields to change by keyword, as in ``say(status="leading")``.
+        """Update this process's status in the file that health probes read. For example, ``say(status="leading")``
+        changes only the field ``status``.
         """
         with self._lock, contextlib.suppress(OSError):
             # Ignore errors in writing the state file, such as a full disk. If they persist, the health check
@@ -79,9 +74,10 @@ class StateFile:
 
 
 def probe(path: str, wanted: Wanted) -> tuple[bool, str]:
-    """Read the state file of a `holdfast lead` process. Return whether its state is ``wanted``, and its status text.
+    """Check the health of a process in a leader election by reading its state file at ``path``.
 
-    ``wanted`` is "ready", "leading" or "alive".
+    ``wanted`` is the condition to check: "ready", "leading" or "alive". Return (whether the
+    condition holds, status text).
     """
     try:
         with open(path) as file:
@@ -97,7 +93,8 @@ def probe(path: str, wanted: Wanted) -> tuple[bool, str]:
     if has_ended:
         return False, f"`holdfast lead --state {path}` was killed; its last status was: {state.status}"
     if not 0 <= silent_s < SILENT_S:
-        # `silent_s` is negative if the file was written before the last reboot, which reset the monotonic clock.
+        # `silent_s` is the age of the process's state file. It can be negative after a reboot, which
+        # resets the monotonic clock.
         return False, f"no sign of life for {abs(silent_s):.0f} s; the last status was: {state.status}"
     if state.serves and wanted != "alive" and silent_s >= ttl_s + BEAT_S:
         return (

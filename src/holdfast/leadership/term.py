@@ -27,9 +27,10 @@ publishing a status update.
 
 
 class LeadershipTerm:
-    """One period during which this `holdfast lead` process is the elected leader.
+    """One period during which this process is the elected leader.
 
-    The user's program may run only during that period. This object tracks how much time the program has left.
+    The process supervises a program that may run only on the leader. This object tracks how much
+    longer that program may run.
     """
 
     def __init__(self, leadership: Leadership, policy: RestartPolicy, signals: SignalHandler, ttl_s: float) -> None:
@@ -76,9 +77,8 @@ class LeadershipTerm:
 
     @property
     def left_s(self) -> float:
-        """The seconds left until the leader's lease expires, minus a safety margin.
-
-        Unless the lease is renewed, the program that `holdfast lead` supervises must have exited by then.
+        """The seconds until the elected leader's lease expires, minus a safety margin. Unless the lease is renewed, the
+        leader's work must have stopped by then.
         """
         return self._leadership.remaining_s - self.margin_s
 
@@ -100,22 +100,20 @@ class LeadershipTerm:
         return ""
 
     def note(self, state: str, step: str, *, serves: bool = False) -> None:
-        """Publish this leader's ``state``, such as "running", so that other processes can see it.
+        """Publish the elected leader's ``state``, such as "running", for other processes to see.
 
-        The election also keeps a log of how each new leader started up. ``step`` is a line to add to that log.
-
-        Pass ``serves=True`` once the leader is up and serving. That ends the start-up, so the ``step``
-        of later calls is ignored.
+        ``step`` is added to a log of the leader's start-up. The log ends with the first call
+        that passes ``serves=True``.
         """
         self._leadership.note("" if self._serves else step, state=state)
         self._serves = self._serves or serves
         self._noted.set()
 
     def resign(self, *, silently: bool) -> None:
-        """Give up the leadership, so that the next candidate is elected without waiting for the lease to expire.
+        """Give up the leadership, so that the next leader is elected without waiting for the lease to expire.
 
-        Normally the resignation is recorded on the server. Pass ``silently=True`` to omit that record, so that it looks
-        like a crash. After a crash, the new leader may delay the start of the user's program by ``hold_off_s`` seconds.
+        With ``silently=True``, the resignation looks like a crash. The next leader then applies its start-up delay, if
+        it has one, in case earlier work is still running.
         """
         self._closing = True
         self._noted.set()

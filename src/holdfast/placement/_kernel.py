@@ -204,7 +204,7 @@ class Lookup:
         return [names[slot] for slot in self._slots(table, keys)]  # type: ignore[misc]
 
     def locate_slots(self, keys: Iterable[Key]) -> memoryview:
-        """Look up the node of each key, and return the nodes' numeric indexes (slots) instead of their names.
+        """Return the index of the node (server) to which consistent hashing assigns each of the ``keys``.
 
         The result is a buffer of unsigned 32-bit integers, which numpy can use without copying.
         """
@@ -233,12 +233,10 @@ class Lookup:
 def fill(
     size: int, at: array[int], steps: array[int], slots: array[int], shares: Sequence[float] | None
 ) -> array[int] | None:
-    """Return None, to tell the caller to fill the lookup table of Maglev hashing itself.
+    """Stand in for the C function that builds the lookup table for Maglev consistent hashing.
 
-    This stub is used when holdfast's C extension is not available. The C version computes the table and returns it.
+    This stub ignores its arguments and returns None. The caller then builds the table in Python.
     """
-    # The arguments are for the C version only. It fills a table of `size` entries that maps hashes to nodes. The nodes
-    # take turns to claim a free entry: node i tries index `at[i]` first, then moves on by `steps[i]` each time.
     return None
 
 
@@ -247,8 +245,8 @@ def native(kind: str, *state: Any) -> Finder | None:
 
 
 def own_methods(cls: type) -> None:
-    """Do nothing. This is the pure-Python stand-in for a function of the C extension, which gives the class ``cls``
-    faster methods for looking up a key's node.
+    """Do nothing. This stub is used when the C extension is not available. The C version replaces lookup methods of the
+    consistent-hashing class ``cls`` with faster ones.
     """
 
 

@@ -45,8 +45,10 @@ class AnchorBuckets:
         # These one-letter names are those of the paper on AnchorHash.
         self._a = array("I", bytes(4 * capacity))
         self._w = array("I", range(capacity))  # lists all buckets, with those in use before the removed ones
-        self._l = array("I", self._w)  # the inverse of ``_w``: maps each bucket to its index there
-        self._k = array("I", self._w)  # For each removed bucket, `_k` holds the bucket that took its place.
+        self._l = array("I", self._w)  # Maps each hash bucket to its position in `_w`, the list of all buckets.
+        # When a hash bucket is removed, another one is moved to its position in the list `_w`. This maps the
+        # removed bucket to the moved one.
+        self._k = array("I", self._w)
         self.removed = array("I")  # the buckets that have been removed, in the order of their removal
 
     def copy(self) -> AnchorBuckets:
@@ -64,9 +66,7 @@ class AnchorBuckets:
         self._l[last] = self._l[bucket]
 
     def restore(self) -> None:
-        """Put the most recently removed bucket back into use, so that the AnchorHash
-        algorithm maps hashes to it again.
-        """
+        """Undo the most recent removal of a hash bucket, so that keys are assigned to that bucket again."""
         bucket, left = self.removed.pop(), len(self._a) - len(self.removed) - 1
         self._a[bucket] = 0
         self._l[self._w[left]] = left
@@ -177,9 +177,9 @@ class Anchor(Placement):
 
     @staticmethod
     def _used(gone: list[int], size: int) -> int:
-        # Return how many of the `size` slots for nodes need to be kept. `gone` lists the removed slots, in order of
-        # removal. If the earliest removals each took the last slot, it is as if those slots had never been used. For
-        # example, `_used([4, 3, 0], 5)` drops slots 4 and 3, and returns 3.
+        # Return the length to which a list of `size` servers can be trimmed. `gone` has the indexes of the removed
+        # servers, oldest first. Only an initial run of removals from the list's end can be trimmed:
+        # `_used([4, 3, 0], 5)` is 3.
         for slot in gone:
             if slot != size - 1:
                 break

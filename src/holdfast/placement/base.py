@@ -32,12 +32,10 @@ class SlotChange(NamedTuple):
     ``slot`` is the node's index in the list of nodes.
     """
 
-    # `old` is None if the node was added, and `new` is None if it was removed.
-
     slot: int
     name: str
-    old: Node | None
-    new: Node | None
+    old: Node | None  # the server's settings before the change, or None if it was just added
+    new: Node | None  # the server's settings after the change, or None if it was removed
 
 
 class Placement(PlacementView):
@@ -92,9 +90,9 @@ class Placement(PlacementView):
     # readers with a single assignment.
 
     def add_node(self, name: str, weight: float = 1.0, zone: str | None = None) -> None:
-        """Add a node (server), which takes its share of the keys from the others.
+        """Add a node (server), which takes over its share of the keys from the existing nodes.
 
-        With most algorithms, no key moves between the other nodes.
+        With most consistent-hashing algorithms, no key moves from one existing node to another.
         """
         node = self._checked_node(name, Node(weight, zone))
         with self._writing:
@@ -109,9 +107,9 @@ class Placement(PlacementView):
             self._publish(table, names, {**table.state.nodes, name: node}, SlotChange(slot, name, None, node))
 
     def remove_node(self, name: str) -> None:
-        """Remove a node (server). Its keys move to the others.
+        """Remove a node (server), and reassign its keys to the remaining nodes.
 
-        With most algorithms, no other key moves.
+        With most consistent-hashing algorithms, all other keys stay where they are.
         """
         with self._writing:
             table = self._table
@@ -152,20 +150,18 @@ class Placement(PlacementView):
             zones = {name: ("of its own", name) if node.zone is None else (node.zone,) for name, node in nodes.items()}
         return Table(finder, names, self._hasher, PlacementState(nodes, zones, Counter(zones.values())))
 
-    # The following methods plan data migrations between placements, and copy or serialize a placement.
+    # The following methods plan how to move data when servers change, and copy or serialize this
+    # assignment of keys to servers.
 
     def plan(self, after: Placement, *, keys: Iterable[Key] | None = None, replicas: int = 1) -> Plan:
-        """Return a plan for moving data between servers after a change of nodes. This object has the old nodes, and
-        ``after`` has the new ones.
+        """Return a plan for moving data between servers when nodes change, as in ``old_ring.plan(new_ring)``.
 
         Each step of the plan copies a range of hashes. If you pass ``keys=``, each step copies some of those keys
-        instead. Algorithms other than hash rings need ``keys``, and raise `Unsupported` without them.
+        instead. Algorithms other than hash rings raise `Unsupported` without ``keys=``.
 
-        ``replicas=`` is the number of copies of each key. The plan assumes that you choose
-        their nodes with `get_nodes`.
+        Pass ``replicas=n`` if you store each key on the n nodes that `get_nodes` returns.
 
-        Raises `Misuse` if this object and ``after`` differ in anything but their nodes, such as the
-        algorithm or the hash function.
+        Raises `Misuse` if ``after`` differs in more than its nodes, for example in its algorithm or hash function.
         """
         from .plan import make_plan
 

@@ -50,17 +50,16 @@ class BoundedLoads:
         # Maps a node to its keys, in the order in which they were placed.
         self._keys_on: dict[str, dict[bytes, None]] = {}
         self._table: Table | None = None
-        # Maps each node to its load limit, as a fraction of the total number of keys.
+        # The largest fraction of all keys that each server may hold, by server name.
         self._bounds: dict[str, Fraction] = {}
-        # A node's limit is a share of all keys, so it falls when keys are removed. For example, a node with 10 keys and
-        # a limit of 50 % is overloaded once the total is down to 18. This is the highest total at which any node may be
-        # overloaded. Above it, no check is needed.
+        # A server may hold only a fraction of all keys, so it can become overloaded when the total number of keys
+        # falls. No server is overloaded while the total stays above this number.
         self._overload_threshold = -1
 
     @property
     def placement(self) -> Placement:
-        """The underlying `HashRing` or similar object. It holds the list of nodes, and decides in which order
-        they are tried for each key.
+        """The `HashRing`, or similar object, that lists the servers and ranks them for each key. A key goes to its
+        highest-ranked server that is not full.
         """
         return self._placement
 
@@ -76,10 +75,10 @@ class BoundedLoads:
         return {name: math.ceil(keys * bound) for name, bound in self._bounds_of(self._placement).items()}
 
     def assign(self, keys: Iterable[Key]) -> dict[Key, str]:
-        """Distribute ``keys`` over the nodes (servers), and return a dict that maps each key to its node.
+        """Spread ``keys`` over the servers so that none gets much more than its fair share. Return
+        a dict from key to server.
 
-        Pass all keys in one call, because the maximum number of keys per node is computed from the total number of
-        keys. Their order does not matter.
+        Pass all keys in one call, because the fair share depends on their total number. Their order does not matter.
         """
         if isinstance(keys, str | bytes):
             raise Misuse(f"keys must be a collection of keys, not one key: write [{shown(keys)}]")
@@ -99,16 +98,16 @@ class BoundedLoads:
 
     @property
     def loads(self) -> dict[str, int]:
-        """The number of keys that `place` has assigned to each node."""
+        """How many keys each server currently holds, by server name. Only keys added with the method `place` count."""
         with self._writing:
             nodes = self._placement.nodes
             return {name: len(self._keys_on.get(name, ())) for name in sorted({*nodes, *self._keys_on})}
 
     def place(self, key: Key) -> str:
-        """Assign a key to a node, remember the assignment, and return the node. Unlike `release`,
-        this never moves other keys.
+        """Choose a server that has room for ``key``, remember the choice, and return the server's name. All
+        other keys stay where they are.
 
-        A key that was placed before keeps its node, unless the node was removed.
+        A key that already has a server keeps it, unless that server was removed.
         """
         raw = key_bytes(key)
         with self._writing:
@@ -123,10 +122,10 @@ class BoundedLoads:
             return self._put(raw, key, placement, len(self._node_of) + 1)
 
     def release(self, key: Key) -> Moves:
-        """Remove ``key`` from the node to which it was assigned. Return any other keys that must move as a result.
+        """Remove ``key`` from its server, and return any other keys that have to change servers as a result.
 
-        Each node may hold only a certain fraction of all keys. With one key fewer in total, a full node may exceed its
-        fraction and have to give up keys.
+        Keys may move because each server is limited to a fraction of all keys. When the total shrinks, a full server
+        can end up over its limit.
         """
         raw = key_bytes(key)
         with self._writing:
@@ -140,11 +139,13 @@ class BoundedLoads:
             return self._settled(placement) if len(placement) and len(self) <= self._overload_threshold else {}
 
     def settle(self) -> Moves:
-        """Reassign keys after nodes (servers) were added or removed. Return the keys that moved, each
-        with its old and new node.
+        """Rebalance the keys after servers were added or removed. Return the keys that moved, each
+        with its old and new server.
 
-        This affects only keys that were added with `place`, and moves as few as possible. A removed node gives up all
-        its keys. A node with more keys than allowed gives up its newest ones.
+        As few keys as possible move. A removed server loses all its keys. A server with too large a share of the
+        keys loses its newest ones.
+
+        Only keys added with the method `place` are affected.
         """
         with self._writing:
             placement = self._current()
@@ -194,8 +195,8 @@ class BoundedLoads:
         table = placement._table  # pyright: ignore[reportPrivateUsage]
         if table is not self._table:
             self._table, self._bounds = table, self._bounds_of(placement)
-            # The nodes have changed, so any of them may now have too many keys. The check for that runs only if the
-            # number of keys is at most this threshold. The maximum value makes sure that it runs.
+            # Servers were added, removed or changed, so one of them may now hold too large a share of the keys. Force a
+            # check for that, however many keys there are.
             self._overload_threshold = sys.maxsize
         return placement
 
@@ -205,7 +206,7 @@ class BoundedLoads:
         return {name: (1 + _exact(self._epsilon)) * weight / total for name, weight in weights.items()}
 
     def __len__(self) -> int:
-        """Return the number of keys that were added with `place` and have not been released."""
+        """Return how many keys are currently assigned to servers. Only keys added with the method `place` count."""
         return len(self._node_of)
 
     def __repr__(self) -> str:

@@ -54,11 +54,11 @@ class OccupiedSlots:
 
 
 class Choose(Placement):
-    """A variant of jump consistent hashing in which any node can be removed. It spreads keys evenly,
-    and does not support weights.
+    """A variant of jump consistent hashing in which any node can be removed. It spreads keys evenly, needs little
+    memory, and supports no weights or options.
 
-    This algorithm needs little memory, and has no options. The order of the nodes matters: they get numbered slots in
-    the order in which they are given, and a new node gets the first empty slot.
+    The order of the nodes matters, because they are numbered as given. Removing a node frees its number, and a new node
+    takes the lowest free number.
     """
 
     algorithm: ClassVar[str] = "choose"

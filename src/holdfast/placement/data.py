@@ -53,11 +53,11 @@ def checked_mapping(data: object, what: str) -> dict[str, Any]:
 
 
 def checked_fields(data: object, what: str, *required: str, optional: str = "") -> dict[str, Any]:
-    """Check the field names of the mapping ``data``, and return it as a dict.
+    """Check that the mapping ``data`` has the expected fields, and return it as a dict.
 
-    Every name in ``*required`` must be present. ``optional=`` names one more field that is allowed.
+    All ``required`` fields must be present. The only other field allowed is the one named by ``optional``.
 
-    Raise `Misuse` if a field is missing or unknown. ``what`` names the data in the error message.
+    Raise `Misuse` if a field is missing or unknown. The error message refers to the data as ``what``.
     """
     fields = checked_mapping(data, what)
     if missing := set(required) - fields.keys():
@@ -70,10 +70,10 @@ def checked_fields(data: object, what: str, *required: str, optional: str = "") 
 
 
 def checked_slots(slots: object, nodes: Mapping[str, Node]) -> tuple[str | None, ...]:
-    """Validate and return ``slots``, a list of node names read from a saved hash ring or similar object. The list may
-    have gaps, written as None.
+    """Validate the ordered list of node names in a saved consistent-hashing configuration, and return it as a tuple.
 
-    Raises `Misuse` unless it is a list that names each of ``nodes`` exactly once.
+    Raise `Misuse` unless the list ``slots`` names each of ``nodes`` exactly once. It may also contain
+    None where a node was removed.
     """
     if not isinstance(slots, list | tuple):
         raise Misuse(
@@ -90,9 +90,9 @@ def checked_slots(slots: object, nodes: Mapping[str, Node]) -> tuple[str | None,
 
 
 def checked_exclude(exclude: Iterable[str]) -> frozenset[str]:
-    """Validate the ``exclude`` argument of a lookup, and return its node names as a set.
+    """Validate ``exclude``, the names of servers to skip when choosing a server for a key. Return the names as a set.
 
-    Raises `Misuse` if it is not a collection of strings.
+    Raise `Misuse` if ``exclude`` is not a collection of strings.
     """
     if isinstance(exclude, str | bytes):
         raise Misuse(f"exclude must be a set of names, not one name: write exclude={{{shown(exclude)}}}")

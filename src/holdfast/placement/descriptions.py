@@ -59,9 +59,9 @@ def _names_and_verb(names: Sequence[str], one: str, many: str) -> str:
 
 
 def loser(step: Step) -> str:
-    """Return the name of the node that gives up data in ``step``, one step of a plan for moving
-    data after a change of nodes.
+    """Return the name of the server that hands over keys to another server in ``step``,
+    one step of a data migration.
     """
-    # The node that gives up the data is the one that deletes its copy, `step.drop`. With replicas, that need not be the
-    # node from which the data is copied. If no copy is deleted, name the source instead.
+    # A migration step copies keys from the server `source`. It may then delete them from the server `drop`, which
+    # can be a different replica.
     return step.source if step.drop is None else step.drop

@@ -38,13 +38,13 @@ def jump(value: int, buckets: int) -> int:
 
 
 def walk(key_hash: int, slots: int) -> Iterator[int]:
-    """Yield the numbers 0 to ``slots`` - 1, each of which stands for a node, in a key's order of preference.
-    ``key_hash`` is the key's hash.
+    """Rank all servers for a key by jump consistent hashing, and yield their numbers, best first. The first server
+    stores the key, and the next ones store its replicas.
 
-    The first node stores the key. The following nodes store its replicas.
+    ``key_hash`` is the key's hash. The servers are numbered from 0 to ``slots`` - 1.
     """
-    # Jump hashing is run once per rank (first choice, second choice, and so on), each time with a different seed. Later
-    # ranks never affect earlier ones, so asking for more replicas does not move the existing ones.
+    # The loop below runs jump consistent hashing once for a key's first choice of server, again for its second choice,
+    # and so on. Later runs never change earlier choices, so adding a replica does not move the existing ones.
     inserted: dict[int, int] = {}
     begin, end = 0, min(4, slots)
     while begin < slots:

@@ -71,7 +71,7 @@ class Maglev(Placement):
 
     @property
     def table_size(self) -> int:
-        """The number of entries in the lookup table."""
+        """The number of entries in the table that Maglev hashing uses to map key hashes to servers."""
         return self._table_size
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:

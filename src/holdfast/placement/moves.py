@@ -62,9 +62,7 @@ def check_pair(before: PlacementView, after: PlacementView, replicas: int) -> No
 
 
 def _rules(placement: PlacementView) -> dict[str, object]:
-    """Return the hashing settings of ``placement``, such as its algorithm. They must stay the same while
-    data is moved between nodes.
-    """
+    """Return the settings of a hash ring or similar object as a dict: its algorithm, hash function and options."""
     options = {option: getattr(placement, option) for option in placement.options}
     return {"algorithm": placement.algorithm, "hash": placement.hash, **options}
 
@@ -129,8 +127,8 @@ def _moves(old: Sequence[str], new: Sequence[str], zones: Mapping[str, str | Non
     """Return a `Move` for each node that needs a copy of a key, when the key's replicas change from the nodes ``old``
     to the nodes ``new``. ``zones`` maps nodes to their availability zones.
     """
-    # Prefer to copy from a node that is in both `old` and `new`, ideally in the target's zone. If there is none, copy
-    # from a node that is only in `old`. That node must not delete the key until all copies have been made.
+    # Choose a source for each node that newly needs a copy of the key. Prefer a node that keeps its copy, ideally in
+    # the same zone. Otherwise use a node that is about to delete its copy, which must wait until all copying is done.
     came = [name for name in new if name not in old]
     if not came:
         return ()

@@ -66,8 +66,8 @@ class ProbePoints:
         primary node, then the nodes for its replicas.
         """
         points, size = self._places, len(self.points)
-        # A key is hashed to several positions on the ring, called probes. For each probe, this heap holds the distance
-        # to the next node's point, the probe's number, and the index of that point.
+        # A key is hashed to several positions on the hash ring, called probes. This heap finds the node that comes
+        # soonest after any probe. Its entries are (distance, probe number, node index).
         nearest: list[tuple[int, int, int]] = []
         for number, step in enumerate(self._probes):
             probe = mix((key_hash + step) & _MASK)

@@ -41,11 +41,10 @@ class ShareBar(NamedTuple):
     """A bar in a chart that shows how much data a server has."""
 
     name: str
-    # The fraction of all data that the server had before servers were added or removed. None if the chart
-    # does not show such a change.
+    # In a before-and-after bar chart, the fraction of all data that this server held before. None in other charts.
     before: float | None
     now: float
-    # The colour of the bar. It is empty if the bar stands for several servers together.
+    # The colour of this server's bar in the chart. Empty for the bar that sums up several servers.
     paint: str
 
 
@@ -81,7 +80,9 @@ def picture(placement: Placement, shares: Balance | None = None, caption: str = 
 def change_picture(
     before: Placement, after: Placement, plan: Plan, loads: tuple[Balance, Balance] | None = None, caption: str = ""
 ) -> str:
-    """Return an SVG picture of the data that moves between servers when their list changes."""
+    """Return an SVG picture of how data moves between servers when the hash ring ``before`` is replaced by
+    ``after``. ``plan`` lists the moves.
+    """
     # `loads` gives each node's share of the data before and after the change. It is computed if omitted.
     before, after = before.copy(), after.copy()
     old, new = loads or (balance(before, plan.replicas), balance(after, plan.replicas))
@@ -158,10 +159,10 @@ def _bar(
 
 
 def _summed(rows: Sequence[ShareBar]) -> Sequence[ShareBar]:
-    """Shorten a bar chart of the servers' shares of the data to at most `ROWS` bars.
+    """Shorten a bar chart with one bar per server to at most `ROWS` bars. The smallest bars are merged
+    into one, labelled "N others".
 
-    The smallest bars are merged into one, labelled "N others". In a before-and-after chart, the bars that
-    changed least are merged instead.
+    If the bars have both old and new values, those that changed least are merged instead.
     """
     if len(rows) <= ROWS:
         return rows
@@ -199,8 +200,8 @@ def _moving(steps: Iterable[Step]) -> Iterator[tuple[int, tuple[str, str] | None
     end = -1
     for step in steps:
         if isinstance(step, RangeStep) and step.first > end:
-            # With replication, several steps of the plan may copy the same range of hashes. Draw the range only once,
-            # for the first of those steps.
+            # A data migration can have several steps for the same range of the hash ring, one per replica. Draw each
+            # range only once, for its first step.
             if step.first > end + 1:
                 yield step.first - 1, None
             yield step.last, (loser(step), step.target)
@@ -237,9 +238,8 @@ def _sliced(arcs: Sequence[tuple[int, Owner]]) -> Iterator[tuple[int, Owner]]:
             owed[owner] += min(last, end) - start + 1
             start = min(last, end) + 1
             index += last <= end
-        # The ring is drawn in equal slices, each in a single node's colour. `owed` counts the hash values that each
-        # node has on the ring so far, minus those already drawn. The node with the highest count gets this slice. That
-        # way, many tiny ranges add up to a visible slice.
+        # The hash ring is drawn in equal slices of one colour each. Give this slice to the node that has been drawn too
+        # small by the most so far. That way, a node's many tiny ranges add up to a visible slice.
         owner = max(owed, key=owed.__getitem__)
         owed[owner] -= size
         yield end, owner

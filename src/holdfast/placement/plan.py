@@ -68,7 +68,7 @@ class RangeStep(Step):
         return self.last - self.first + 1
 
     def covers(self, place: int) -> bool:
-        """Return whether the hash value ``place`` lies in the range of hashes that this migration step copies."""
+        """Return whether the hash value ``place`` lies in this range of the hash ring. Both ends are included."""
         return self.first <= place <= self.last
 
 
@@ -118,11 +118,9 @@ class Plan:
 
     @property
     def least(self) -> float:
-        """The smallest fraction of the stored data that any migration would have to move to
-        give each node its new share.
+        """The minimum fraction of all data that has to move to rebalance the servers after some were added or removed.
 
-        Compare it with `moved`, the fraction that is actually moved. That is larger if some nodes
-        both receive and give up data.
+        This plan's actual fraction, `moved`, is higher if any server both receives and gives up data.
         """
         gain: Counter[str] = Counter()
         for step in self.steps:
@@ -167,8 +165,7 @@ class Plan:
     def place(self, key: Key) -> int:
         """Return the hash of ``key``, which is its position on the hash ring.
 
-        The steps of a data migration copy ranges of hashes. Compare the result with a step's range to see
-        whether that step moves the key.
+        Each step of this migration plan moves one range of hashes. Use the result to find the steps that move ``key``.
         """
         hasher = hasher_of(self.hash)
         return hash_key(key) if hasher is None else hasher(key_bytes(key))
@@ -286,7 +283,7 @@ def make_plan(before: PlacementView, after: PlacementView, keys: Iterable[Key] |
 
     ``keys`` are the keys to plan for. If it is None, the plan covers ranges of hashes instead.
     """
-    # Neither placement may be changed during this call.
+    # The caller must ensure that no other thread changes the servers in `before` or `after` during this call.
     check_pair(before, after, replicas)
     found: tuple[tuple[Step, ...], int | None]
     if keys is None:
@@ -316,8 +313,8 @@ def _key_steps(
         for key, move in moving:
             found[move].append(key)
     steps: list[KeyStep] = []
-    # A step may delete the keys that it has copied from their old node. Another step may need to copy the same keys
-    # from that node, so the steps that delete nothing come first.
+    # Each migration step copies keys between servers, and some steps then delete the old copy. Put the steps that
+    # delete last, because the others may still need to read that copy.
     for move in sorted(found, key=lambda move: (move.drop is not None, move.source, move.target, move.drop)):
         ordered = sorted(found[move], key=key_bytes)
         for start in range(0, len(ordered), KEYS_A_STEP):

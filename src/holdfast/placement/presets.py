@@ -222,9 +222,10 @@ def envoy_ring_hash(nodes: Nodes = (), *, minimum_ring_size: int = 1024, maximum
 
 
 def envoy_maglev(nodes: Nodes = (), *, table_size: int = 65537) -> Maglev:
-    """Return a placement that assigns keys exactly as the load-balancing policy ``MAGLEV`` of Envoy does.
+    """Return a `Maglev` object that assigns keys to servers exactly as Envoy's ``MAGLEV`` load balancer does.
 
-    The key is the header or cookie that Envoy hashes. Envoy must be configured to hash only one.
+    As the key, pass the value of the header or cookie that Envoy hashes. Envoy must be configured to hash
+    a single header or cookie.
     """
     return Maglev(nodes, table_size=table_size)
 

@@ -91,8 +91,8 @@ class HashRing(Placement):
 
     @property
     def _deciding_options(self) -> tuple[str, ...]:
-        # Return no options for the checksum that tells whether two rings assign keys alike. A ring's only option is
-        # `points`, which sets the number of virtual nodes. The checksum already includes that number for each node.
+        # A hash ring's fingerprint already includes each server's number of virtual nodes. So it can leave out the
+        # ring's only option, `points`, which sets that number.
         return ()
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:

@@ -36,8 +36,8 @@ LINES = 10
 Within an interval, the logarithm is interpolated linearly. The result is at most 2e-7 too low.
 """
 _MASK = (1 << 64) - 1
-# Logarithms are interpolated between two entries of `log2_table`. `_REST` is the number of bits for the position
-# between those entries. With more bits, the multiplication in the interpolation would overflow 64 bits.
+# This module computes log2 by interpolating between the entries of a lookup table. `_REST` is the precision of that
+# interpolation, in bits. Any more would overflow a 64-bit multiplication.
 _REST = BITS - LINES - 11
 
 
@@ -62,7 +62,7 @@ def minus_log2(value: int) -> int:
     """Return ``-log2(value / 2**64)`` as a fixed-point integer, in units of ``2**-BITS``. All
     machines get the same result.
     """
-    # Although the logarithm is approximated, the result never increases as `value` increases.
+    # The approximation below is monotonic, like the exact -log2: a larger `value` never gives a larger result.
     table = log2_table()
     value |= 1
     zeros = 64 - value.bit_length()
@@ -75,8 +75,8 @@ def minus_log2(value: int) -> int:
 class Scores:
     """Finds the node for a key by rendezvous hashing: each node gets a score for the key, and the lowest wins."""
 
-    # A node's score is derived from its weight and from a 64-bit hash of the node and the key. If all weights are
-    # equal, no scores are computed, because the highest hash has the lowest score.
+    # In rendezvous hashing, a node's score for a key depends on the node's weight and on a hash of node and key. If all
+    # weights are equal, this class skips the scores and just compares the hashes.
 
     __slots__ = ("_seeds", "_slots", "_weights", "seeds")
 
@@ -128,12 +128,10 @@ class Scores:
 def scores_of(
     names: tuple[str | None, ...], nodes: Mapping[str, Node], known: Mapping[str, int] = MappingProxyType({})
 ) -> Scores:
-    """Return a `Scores` object, which ranks nodes for any key by rendezvous hashing.
+    """Return a `Scores` object, which ranks servers for any key by rendezvous hashing.
 
-    ``nodes`` maps each node's name to its settings, such as its weight. ``names`` gives each node an index: its
-    position in that tuple. A removed node may leave a None there.
-
-    ``known`` maps node names to their hashes, if these were computed earlier.
+    The ranking identifies each server by its index in ``names``. None entries in that tuple are skipped. ``nodes``
+    supplies the servers' weights, and ``known`` any hashes of their names that are already computed.
     """
     slots = {name: slot for slot, name in enumerate(names) if name is not None}
     return Scores(slots, {name: node.weight for name, node in nodes.items()}, known)

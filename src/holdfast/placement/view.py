@@ -29,8 +29,8 @@ class PlacementState:
     """
 
     nodes: Mapping[str, Node]
-    # Maps each node's name to its zone, such as ("rack-1",). A node without a zone counts as a zone by itself, and gets
-    # the unique value ("of its own", name). If no node has a zone, the whole mapping is empty.
+    # The availability zone of each server, such as ("rack-1",). Empty if zones are not used. A server without a zone
+    # gets a made-up zone to itself, ("of its own", name).
     zones: Mapping[str, tuple[str, ...]]
     sizes: Mapping[tuple[str, ...], int]
     """The number of nodes in each zone."""
@@ -121,8 +121,8 @@ class PlacementView(Lookup):
         )
 
     def _order(self, table: Table, key_hash: int) -> Iterator[str]:
-        # After the key's primary node, order the nodes by a score computed for each key, so that the keys of a failed
-        # node spread evenly over the others.
+        # Yield the key's primary server first, and then its fallback servers. Each key has its own order of fallbacks,
+        # so a failed server's keys spread evenly over the rest.
         assert table.finder is not None
         primary = table.finder.find(key_hash)
         yield cast(str, table.names[primary])
@@ -193,7 +193,7 @@ class PlacementView(Lookup):
     def _described_size(self) -> str:
         return f"{len(self)} nodes"
 
-    # The following methods describe a placement, so that it can be compared with another one or saved.
+    # The following methods serve to compare and save a consistent-hashing configuration.
 
     def fingerprint(self) -> str:
         """Return a short hash of everything that determines which nodes a key is assigned to.
@@ -207,8 +207,8 @@ class PlacementView(Lookup):
         for index, node in enumerate(nodes.values()):
             if node.zone is not None:
                 zones[node.zone].append(index)
-        # A zone with just one node, or with all nodes, does not affect which nodes a key goes to. Ignore such zones, so
-        # that equivalent configurations get the same checksum.
+        # Availability zones decide which servers get a key's replicas. A zone makes no difference if it contains only
+        # one server, or every server. Leave such zones out, so that equivalent configurations get the same fingerprint.
         zone_numbers = {
             index: first + 1
             for first, *others in zones.values()
@@ -225,7 +225,9 @@ class PlacementView(Lookup):
         return f"{xxh64(repr(parts).encode(errors='surrogatepass'), 0):016x}"
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the placement as a dictionary that can be stored as JSON or TOML. `from_dict` reads it."""
+        """Return the servers and hashing settings as a dict that can be saved as JSON or TOML.
+        `from_dict` reads it back.
+        """
         table = self._table
         nodes = {name: node_data(node) for name, node in sorted(table.state.nodes.items())}
         data: dict[str, Any] = {"version": VERSION, "algorithm": self.algorithm, "hash": self._hash}

@@ -42,8 +42,8 @@ class ChildProcess:
         inherits: Sequence[int] = (),
         orphan_signal: int = signal.SIGTERM,
     ) -> None:
-        # With the SQLite engine, a file lock shows other clients that this one is alive. The child inherits its
-        # descriptor, so the client's locks stay held for as long as the child lives.
+        # With the SQLite backend, an open file descriptor proves to other clients that this client is alive. Let the
+        # subprocess inherit it, so that the client's locks stay held while the subprocess runs.
         lifeline = client.session.runtime.link.lifeline
         copies = () if lifeline is None else (os.dup(lifeline),)
         # The `preexec_fn` is built before the fork, so that the child has as little as possible
@@ -69,12 +69,13 @@ class ChildProcess:
         return self.process.pid
 
     def wait(self) -> int:
-        """Wait until the command's main process has ended, and return its exit code as `subprocess` does.
+        """Wait for the child process to exit, and return its exit code as `subprocess` does.
 
-        If this process is PID 1 in a container, it inherits all orphaned processes, and reaps them while it waits.
+        Meanwhile, reap any other children that exit. A program that runs as PID 1 in a container
+        inherits all orphaned processes.
         """
         if sys.platform == "linux":
-            with contextlib.suppress(ChildProcessError):  # a program that ignores SIGCHLD has no children to wait for
+            with contextlib.suppress(ChildProcessError):  # raised if SIGCHLD is ignored: the kernel reaps children
                 while (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)) and ended.si_pid != self.pid:
                     os.waitpid(ended.si_pid, 0)
         return self.process.wait()
@@ -101,8 +102,8 @@ class ChildProcess:
             self.send(signum)
             return self.process.returncode is None
         if self.process.returncode is not None:
-            # Reap the group's zombie processes first. Otherwise sending the signal would succeed, and the group
-            # would seem to be still running.
+            # Reap the zombies in the child's process group before signalling it. A zombie still accepts signals, which
+            # would make the group look alive.
             with contextlib.suppress(ChildProcessError):
                 while os.waitpid(-self.pid, os.WNOHANG)[0]:
                     pass

@@ -66,9 +66,8 @@ def run(
     if not 0 <= grace_s < math.inf:
         raise Misuse(f"grace_s must be 0 seconds or more and finite, not {grace_s!r}")
     lock = RunLock(client, name, tell, holders=holders, ttl_s=ttl_s)
-    # Check that the server answers. No lock is held during this check, so it needs no signal handlers: a signal
-    # may simply kill the process.
     client.ping()
+    # Catch POSIX signals only from here on. Before this point no lock is held, so a signal may simply kill the process.
     with _Signals() as signals:
         lease, token = lock.acquire(timeout_s)
         with lease:  # the end of this block raises LeaseLost if the lease was lost
@@ -110,10 +109,9 @@ class _Signals:
         self._handling = contextlib.ExitStack()
 
     def queue_for_child(self) -> None:
-        """Start queueing POSIX signals, to forward them once the child process runs. Call this just
-        before starting the child.
+        """Start queueing incoming POSIX signals, so that they can be forwarded to a subprocess that is about to start.
 
-        If a signal has already asked this process to end, exit instead.
+        Exit the program if a signal such as SIGTERM has already arrived.
         """
         self._pending = []
         if self._ended_by is not None:

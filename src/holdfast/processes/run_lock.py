@@ -56,19 +56,16 @@ class HeldLock(NamedTuple):
 
 
 class RunLock:
-    """The lock that ``holdfast run`` holds while it runs a command.
+    """A distributed lock that ``holdfast run`` holds while it runs a shell command.
 
-    ``holders=1`` selects exclusive mode, in which the command runs alone. Any other value selects shared mode: that
-    many commands may run at once, and None means no limit. ``tell`` is a callback that gets a message for the user
-    if the command has to wait.
+    ``holders`` is how many commands may run at once, or None for no limit. ``tell`` is called with a message for the
+    user if the command has to wait.
 
-    A `RunLock` is built from two separate locks. ``lock:NAME`` is the ordinary exclusive lock that `Client.lock`
-    returns. It supplies all fencing tokens. ``shared:NAME`` can have several holders.
+    It works like a readers-writer lock, and is built from two locks. Every command first takes the mutex ``lock:NAME``,
+    the same lock that `Client.lock` returns. The fencing token always comes from that mutex.
 
-    Every command first acquires ``lock:NAME``. What follows depends on the mode:
-
-    - In shared mode, it acquires ``shared:NAME`` and then releases ``lock:NAME``.
-    - In exclusive mode, it keeps ``lock:NAME``, so nobody can overtake it. It waits until ``shared:NAME`` is free.
+    - With ``holders=1``, the command keeps the mutex. It waits until nobody holds the semaphore ``shared:NAME``.
+    - Otherwise, the command acquires that semaphore and releases the mutex.
     """
 
     def __init__(
@@ -112,20 +109,16 @@ class RunLock:
                 return held
 
     def _take_alone(self, until: float) -> HeldLock | None:
-        """Acquire the lock of ``holdfast run`` for a command that must run alone. Return the lease and fencing token.
-        ``until`` is the deadline.
+        """Acquire this lock exclusively, like the writer of a readers-writer lock, by the deadline ``until``. Return
+        the lease and fencing token.
 
-        Two locks are involved. Every command needs the exclusive lock to start, so taking it keeps
-        others from starting. Commands that are already running together hold a second, shared lock. Wait
-        until they have all finished.
-
-        Return None if the exclusive lock was lost during that wait.
+        First take a mutex that keeps newcomers out, then wait for all shared holders to finish. Return None if
+        the mutex was lost meanwhile.
         """
         share = self._share
         if share is not None and monotonic() >= until and self._claims(share.turnstile):
-            # This command must run alone, but others are running and there is no time left to wait for them. Give up
-            # now, without taking `self._lock`. Every command needs that lock to start, so holding it even briefly could
-            # make one with a zero timeout fail.
+            # We want the lock exclusively, but it has shared holders and our time is up. Fail without taking the mutex
+            # `self._lock`. Holding it even briefly could make another process's non-blocking attempt fail.
             raise self._not_acquired()
         lease = self._take(self._lock, until)
         try:
@@ -138,14 +131,11 @@ class RunLock:
         return HeldLock(lease, lease.token) if lease.is_held else None
 
     def _join(self, until: float) -> HeldLock | None:
-        """Acquire the lock of ``holdfast run`` in shared mode, and return the lease and fencing token.
-        ``until`` is the deadline.
+        """Acquire this lock in shared mode, like a reader of a readers-writer lock, by the deadline ``until``. Return
+        the lease and fencing token.
 
-        This uses two separate locks. First take the exclusive lock, which ensures that no command is running in
-        exclusive mode. Then acquire the shared lock, and release the exclusive one.
-
-        If the exclusive lock was lost in between, an exclusive command may have started. In that case, release the
-        shared lock and return None.
+        A mutex keeps writers out during the acquisition. If that mutex is lost midway, a writer may have got in,
+        so back out and return None.
         """
         assert self._share is not None
         lease = self._take(self._lock, until)
@@ -190,18 +180,15 @@ class RunLock:
             return False
         token, host = os.environ.get("HOLDFAST_TOKEN"), socket.gethostname()
         owners = {claim.owner for claim in self._claims(turnstile) if claim.admitted and str(claim.token) == token}
-        # The environment variables alone are no proof, because `holdfast lead` sets them too, possibly to the same
-        # values. So also check that the lock's holder is an ancestor of this process.
+        # Matching HOLDFAST_NAME and HOLDFAST_TOKEN do not prove that an ancestor process holds this lock. The leader
+        # election command `holdfast lead` can set the same values. So compare process IDs too.
         return not owners.isdisjoint(f"{host}:{pid}" for pid in ancestors())
 
     def _is_busy_only_briefly(self) -> bool:
-        """Return whether the exclusive lock of ``holdfast run`` is about to become free.
+        """Return whether the mutex inside this readers-writer lock is about to become free.
 
-        Commands that run side by side hold a second, shared lock. They take the exclusive lock only until they have the
-        shared one. That takes just a moment, unless the shared lock is full.
-
-        So return True if only such commands hold or wait for the exclusive lock, and nobody is
-        waiting for the shared lock.
+        A reader holds the mutex only until it gets shared access. So return True if only readers hold or want the
+        mutex, and nobody is waiting for shared access.
         """
         assert self._share is not None
         return all(claim.payload == JOINING for claim in self._claims(self._lock.turnstile)) and all(

@@ -49,8 +49,8 @@ class SharedLease(NamedTuple):
 
     @property
     def due(self) -> float:
-        """The time at which the helper process should renew this lease, unless the main
-        program has renewed it first.
+        """The time at which this lease's renewal is overdue. A backup process then renews the
+        lease in place of its holder.
         """
         return self.lease.deadline - trusted_s(self.lease.claim.ttl_s) * (1 - RENEW_SHARE)
 
@@ -87,13 +87,13 @@ class RenewalLoop:
         self._start = start
         self._renewals: RenewalQueue[SharedLease] = RenewalQueue(MOST_CALL_S)
         self._under_way: set[int] = set()
-        # The leases that the server has reported as gone. Each key is a lease's number, and the value is its deadline
-        # at the time of that report.
+        # The leases that the server no longer has. Maps each lease's serial number to its last known deadline. Do not
+        # try to renew such a lease again unless its deadline moves forward.
         self._gone: dict[int, float] = {}
 
     def run(self, link: BlockingLink) -> None:
-        """Keep renewing the leases of the parent process over the engine connection
-        ``link``, until that process ends.
+        """Renew the parent process's leases whenever it fails to do so in time, until the parent exits. ``link`` is the
+        connection to the lock server.
         """
         while not self.ended and os.getppid() == self.program:
             self.changed.clear()

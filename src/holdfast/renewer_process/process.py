@@ -48,8 +48,8 @@ class RenewerProcess:
         self._starts: deque[float] = deque(maxlen=STARTS)
         self._dismissed = False
         self._numbers = itertools.count(1)
-        # Maps the id of each lease to its row in the shared-memory table, and to its serial
-        # number, which is never reused.
+        # Leases are passed to a renewal subprocess through a table in shared memory. This maps each lease's id to
+        # (table row, serial number). A lease's serial number is never reused.
         self._rows: dict[str, tuple[int, int]] = {}
         self._free: list[int] = []
         self._used = 0
@@ -120,8 +120,8 @@ class RenewerProcess:
         table.write_header(TableHeader(clock.now(), self._used, self._check_s))
 
     def _make_table(self) -> bool:
-        """Create the shared-memory table of leases, and start the helper process that renews them, unless
-        that has been done already.
+        """Make sure that a subprocess is running to renew this client's leases, and that a shared-memory table
+        exists to pass them to it.
 
         Return whether the table exists.
         """
@@ -160,10 +160,9 @@ class RenewerProcess:
                 self._child.close()
 
     def has_ended(self, *, kill: bool) -> bool:
-        """Return whether the helper process that renews leases has exited.
+        """Return whether the subprocess that renews leases has exited.
 
-        Pass ``kill=True`` to stop waiting for a normal exit: a helper that is still running is then killed. That call
-        returns False, so call again to see whether the helper is gone.
+        If it is still running and ``kill`` is true, kill it and return False. Call again to confirm that it is gone.
         """
         with self._lock:
             if self._child is not None:
@@ -179,7 +178,9 @@ class RenewerProcess:
             return True
 
     def abandon(self) -> None:
-        """Close a forked child's connection to the process that renews leases. The parent still uses that process."""
+        """Close the inherited handles to the lease-renewal process after a fork. Call this in the child. The renewal
+        process keeps working for the parent.
+        """
         child, table, self._child, self._table = self._child, self._table, None, None
         self._dismissed = True
         if child is not None:

@@ -112,7 +112,7 @@ class SharedTable:
     # The following methods are called by the main program, which holds the leases.
 
     def write_header(self, header: TableHeader) -> None:
-        """Write the header of the shared-memory table through which a program passes its leases to a helper process."""
+        """Write ``header`` at the start of this block of shared memory, for the process that renews leases to read."""
         self._write(0, marshal.dumps(tuple(header)))
 
     def write(self, row: int, lease: TableLease) -> None:
@@ -131,9 +131,9 @@ class SharedTable:
         self._write(_start_of(row), b"")
 
     def renewed_until(self, row: int, number: int) -> float:
-        """Return a lease's new deadline if the renewal helper process has extended it, or else 0.
+        """Return the time until which a background process has renewed a lease, or 0 if it has not renewed it.
 
-        ``number`` identifies the lease, and ``row`` is its row in this shared-memory table.
+        ``row`` is the lease's row in this shared-memory table, and ``number`` is the lease's serial number.
         """
         text = self._read(_start_of(row) + LEASE_BYTES, ROW_BYTES - LEASE_BYTES)
         renewed, deadline = _RENEWAL.unpack(text) if text else (0, 0.0)

@@ -80,11 +80,11 @@ class BlockCanceller:
             self._task.cancel("the lease was lost")
 
     def disarm(self, error: BaseException | None) -> bool:
-        """Stop watching for a loss of the lease. Call this when the block of code that the lease protects has ended.
+        """Stop cancelling the asyncio task when its lease is lost. Call this at the end of the
+        block that the lease protects.
 
-        ``error`` is the exception with which the block ended, or None. While it is watching, this object
-        cancels the task if the lease is lost. Return True if ``error`` is that cancellation, and no other code
-        has also cancelled the task.
+        ``error`` is the exception that ended the block, or None. Return True if ``error`` is a cancellation caused
+        solely by the loss of the lease.
         """
         self._armed = False
         if not self._fired:
@@ -201,7 +201,7 @@ class AsyncioRuntime:
         return self._loop.is_closed()
 
     async def close(self) -> None:
-        """Close the connections to the engine, and cancel all background tasks."""
+        """Close the connections to the lock server, and cancel all background tasks."""
         try:
             await self.link.close()
         finally:

@@ -57,29 +57,32 @@ def refuse_subinterpreter() -> None:
 
 
 class SignalReading(Protocol):
-    """An interface through which a thread that waits for a lock receives notifications itself. That is faster than
-    having a background thread pass them on.
+    """An interface that lets a thread that is waiting for a lock read the lock server's notifications directly. That is
+    faster than having a background thread relay them.
 
-    One thread at a time receives the notifications for all threads of the process.
+    Only one thread reads at a time, and it forwards notifications that are meant for other threads.
     """
 
     def begin(self, reader: object) -> bool:
-        """Let a thread that waits for a lock read this client's notifications directly, in
-        place of the background thread.
+        """Make the calling thread the one that reads notifications from the lock server. By default, a
+        background thread reads them.
 
-        ``reader`` identifies the waiting thread. Return False if another waiting thread is already reading them.
+        ``reader`` identifies the caller. Return False if another caller is already reading.
         """
         ...
 
     def end(self, reader: object) -> None:
-        """End a thread's turn at reading this client's lock notifications, so that another thread can read them.
+        """Stop reading notifications from the lock server, so that another thread can take over. Only one
+        thread can read them at a time.
 
-        ``reader`` identifies the thread. Do nothing if it is not the current reader.
+        ``reader`` identifies the calling thread. Do nothing if it is not the one that is reading.
         """
         ...
 
     def wait(self, timeout_s: float) -> None:
-        """Wait for notifications and deliver them, for at most ``timeout_s`` seconds."""
+        """Wait up to ``timeout_s`` seconds for notifications from the lock server, and pass each one to the
+        thread that it is meant for.
+        """
         ...
 
     def interrupt(self) -> None:
@@ -93,11 +96,11 @@ class ThreadMailbox:
     __slots__ = ("_interrupt", "_queues")
 
     def __init__(self) -> None:
-        # The queue is created on first use, because a thread that gets a lock without waiting never needs one. Two
-        # threads may race to create it. Each then appends a queue to this list, and both use the first.
+        # A queue for this thread's notifications, created only when the thread has to wait for a lock. It is wrapped in
+        # a list to make creation thread-safe: racing threads each append a queue, and all use the first.
         self._queues: list[ThreadQueue[Signal]] = []
-        # The thread that owns this mailbox sometimes blocks to read the server's notifications for all threads. During
-        # that time, this attribute is a function that wakes the thread. Otherwise it is None.
+        # A function that wakes this mailbox's thread while it is blocked reading from the lock
+        # server. None at other times.
         self._interrupt: Callable[[], None] | None = None
 
     @property
@@ -123,11 +126,11 @@ class ThreadMailbox:
             return None
 
     def read(self, reading: SignalReading, timeout_s: float | None) -> Signal | None:
-        """Wait for the next lock notification for this thread, and return it. Return None after ``timeout_s`` seconds.
+        """Wait for this thread's next notification from the lock server, and return it. Return None
+        after ``timeout_s`` seconds.
 
-        All threads get their notifications from one shared source, passed as ``reading``. One waiting thread at a
-        time reads from that source, and delivers each notification to the right thread. This thread takes that
-        job if nobody else has it.
+        ``reading`` is the connection that all threads share. If no other waiting thread is reading from it, this thread
+        reads and forwards everyone's notifications while it waits.
         """
         try:
             try:
@@ -139,7 +142,7 @@ class ThreadMailbox:
                 self._interrupt = None
                 reading.end(self)
         finally:
-            # A KeyboardInterrupt may have cut the inner `finally` block short, so its cleanup is repeated here.
+            # This cleanup deliberately runs twice, because a KeyboardInterrupt may cut the first run short.
             self._interrupt = None
             reading.end(self)
         return self.get(0.0)
@@ -150,10 +153,10 @@ class ThreadMailbox:
 
 
 class _Background(threading.Thread):
-    """One of holdfast's own background threads.
+    """A background thread started by holdfast.
 
-    This subclass exists only to tell these threads from the user's. A user's thread that waits for a lock may be asked
-    to receive notifications for all threads, but a background thread never is.
+    The subclass only serves to tell such threads from the application's own. Unlike those, they never take over reading
+    from the lock server while they wait.
     """
 
 

@@ -201,7 +201,7 @@ class TrioRuntime:
             self._closed.set()
 
     async def close(self) -> None:
-        """Cancel all background tasks, and close the connections to the engine."""
+        """Cancel all background tasks, and close the connections to the lock server."""
         for scope in list(self._background):
             scope.cancel()
         with trio.CancelScope(shield=True):

@@ -124,7 +124,7 @@ def text(payload: bytes) -> str:
 def document_pieces(view: Overview, everything: bool, pages: Iterable[Sequence[Snapshot]]) -> Iterator[str]:
     """Yield the output of ``holdfast status --json`` as chunks of indented JSON text.
 
-    ``view`` is the engine's status with the first page of locks, and ``pages`` yields the remaining pages.
+    ``view`` is the lock server's status, including the first page of its locks. ``pages`` yields the remaining pages.
     """
     for number, (name, part) in enumerate(document(view, everything).items()):
         yield ("," if number else "{") + f"\n  {json.dumps(name)}: "

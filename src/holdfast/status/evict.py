@@ -24,13 +24,13 @@ class FoundClaim(NamedTuple):
 def find_claims(
     client: Client, kind: str, name: str, *, token: int | None = None, include_waiting: bool = False
 ) -> list[FoundClaim]:
-    """Return the queue entries (claims) of the clients that hold the lock ``name``. ``kind`` is the type of lock, such
-    as "lock", "semaphore" or "election".
+    """Return the entries in the queue of the lock ``name``, by default only those of its holders. ``kind`` is the type
+    of lock, such as "lock", "semaphore" or "election".
 
-    Pass ``include_waiting=True`` to get the entries of waiting clients as well. Pass ``token=`` to get only the entry
-    with that fencing token. Waiting clients already have tokens, so that entry may be a waiter's.
+    With ``include_waiting``, return the waiters too. With ``token``, return only the holder or waiter
+    that has this fencing token.
 
-    An empty ``name`` gives an empty list. Raises `Misuse` if ``name`` is too long.
+    An empty ``name`` gives an empty list. Raise `Misuse` if ``name`` is too long.
     """
     if name:
         check_name(name)

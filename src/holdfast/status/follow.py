@@ -45,16 +45,16 @@ Its first argument keeps estimates of lease TTLs between calls. The second is th
 
 
 class StatusEvent(NamedTuple):
-    """A change that was observed on the backend that stores locks, elections and groups.
+    """A change seen while monitoring a coordination server, such as a new leader in an election.
 
     ``kind`` says what happened:
 
-    - "joined", "left": a member has joined or left.
-    - "suspect", "alive": a member is late in renewing its lease, or has caught up.
+    - "joined", "left": a process has joined or left a group.
+    - "suspect", "alive": a process is late in renewing its lease, or has caught up.
     - "leader": an election has a different leader, or none.
-    - "moved": partitions have changed their owner.
-    - "failover": the stored history of failovers has a new or updated entry, which says how long the failover took.
-    - "out", "back": the backend has stopped answering, or answers again.
+    - "moved": partitions of a shared workload have changed their owner.
+    - "failover": a failover was recorded, or its record was updated. The event says how long it took.
+    - "out", "back": the server has stopped answering, or answers again.
 
     ``address`` names what has changed, such as ``election:nightly``. It is empty for "out" and "back".
     ``at`` is in seconds since 1970.
@@ -130,8 +130,8 @@ class StatusFollower:
         return self._session.runtime.wall()
 
     async def _watch(self, view: Overview) -> None:
-        """Update this client's subscriptions to match the status snapshot ``view``. Subscribe to changes of each
-        election, group and set of partitions in it, and unsubscribe from those that are no longer in it.
+        """Subscribe to the lock server's change notifications for everything in the status report ``view``, such as
+        leader elections. Drop the subscriptions for anything that is no longer in the report.
         """
         if not self._session.engine.capabilities.signals:
             return
@@ -159,8 +159,8 @@ class StatusFollower:
 
 
 def changes(before: Overview | None, now: Overview) -> list[StatusEvent]:
-    """Compare two snapshots of the lock server's status, and return an event for each change of leader, group
-    member or partition owner.
+    """Compare two status reports on a cluster, and return an event for each change, such as a new leader
+    or a process that has left.
 
     If ``before`` is None, everything in ``now`` is reported as new.
     """
@@ -211,10 +211,10 @@ def _members(view: Overview) -> Iterator[tuple[str, dict[str, MemberStatus]]]:
 
 
 def _moves(was: Overview, now: Overview) -> Iterator[tuple[str, str, str]]:
-    """Compare the old status ``was`` with the new status ``now``, and yield "moved" events for partitions
-    that went to another process.
+    """Yield "moved" events for the partitions of a workload that went from one worker process to another. ``was`` and
+    ``now`` are the old and new status reports.
 
-    Partitions with the same old owner and the same new owner share one event.
+    There is one event for each pair of old and new owner.
     """
     for name, (old, new) in _paired(was.partitions, now.partitions).items():
         former = {place.partition: place.owner for place in old.places} if old else {}
@@ -243,8 +243,8 @@ def _failovers(was: Overview | None, now: Overview) -> Iterator[tuple[str, str, 
 
 
 def _identity(failover: Failover) -> tuple[str, str, tuple[ChangeStep, ...]]:
-    """Return a key by which the same ``failover`` can be recognised each time the status is polled. The key stays the
-    same while the failover progresses and more of its steps are recorded.
+    """Return a key that identifies ``failover``, such as a change of leader, across repeated polls of the server. The
+    key stays the same while the failover progresses.
     """
     return failover.address, failover.change.what, failover.change.steps[:1]
 

@@ -30,8 +30,8 @@ NONE = LockTotals()
 
 @dataclass(frozen=True, slots=True)
 class FoundTurnstiles:
-    """The result of `find`: the locks, elections, groups of processes and sets of work partitions
-    that are in use on a backend.
+    """The result of listing what is in use on a coordination server: locks, leader elections, process groups
+    and partitioned workloads.
     """
 
     fleet: Sequence[Turnstile]
@@ -49,16 +49,14 @@ class FoundTurnstiles:
 async def find(
     session: Session, prefix: str = "", most: int | None = None, patience_s: float | None = None
 ) -> FoundTurnstiles:
-    """List the locks, elections, groups and partitions that are in use.
+    """List the locks, leader elections, process groups and partitioned workloads that are in use on the server.
 
-    ``prefix`` filters them by name, with or without the kind: both "night" and "election:night" match
-    ``election:nightly``. A match for a set of partitions, such as ``partitions:jobs``, also lists its members:
-    ``partition:jobs/0`` and so on.
+    ``prefix`` filters them by name: both "night" and "election:night" match ``election:nightly``. A matching workload
+    is listed with all its partitions.
 
-    ``most`` is the maximum number of locks to return. Elections, groups and partitions are never left out,
-    and do not count towards it.
+    ``most`` limits only the number of ordinary locks.
 
-    Raises `Unavailable` if a request takes longer than ``patience_s`` seconds, by default the client's own limit.
+    Raise `Unavailable` if a request takes longer than ``patience_s`` seconds, by default the client's own timeout.
     """
     seen: set[str] = set()
     fleet: list[Turnstile] = []
@@ -99,11 +97,11 @@ def _added(totals: LockTotals, locks: Iterable[Listed], sign: int) -> LockTotals
 
 
 def _missed_partition_locks(fleet: Sequence[Turnstile], prefix: str) -> Iterator[Turnstile]:
-    """Yield the per-partition locks that a search for ``prefix`` has missed. ``fleet`` lists the elections, groups and
-    sets of partitions that the search did find.
+    """Yield the locks that a search by name ``prefix`` has missed, although they belong to one
+    of its results, ``fleet``.
 
-    A set of partitions is named in the plural, such as ``partitions:jobs``. Each partition has a lock that is named in
-    the singular, such as ``partition:jobs/0``. So a prefix can match the set and miss its locks.
+    For example, the prefix "partitions:jobs" finds a workload that is split into partitions. It misses the lock of each
+    partition, because those have names like ``partition:jobs/0``.
     """
     for one in fleet:
         if one.kind == "partitions" and not is_named(partition_turnstile(one.name, 0).address, prefix):

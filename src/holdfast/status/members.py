@@ -24,23 +24,24 @@ class MemberStatus:
 
 
 class LeaseLengths:
-    """Estimates the TTLs of other clients' leases. Servers report only how much time a lease has left.
+    """Estimates the TTLs of other clients' leases, since servers report only how much time a lease has left.
 
-    The estimate is the longest remaining time ever seen for the lease. That can be too low for a lease whose renewal
-    has not been seen yet. Such a lease is assumed to have the same TTL as the other members of its group or election.
-    Their longest remaining time is then used, if it is higher.
+    The estimate is the longest remaining time ever seen for the lease. That can be too low until a renewal has been
+    seen. Until then, the leases of the holder's peers count too, since they probably have the same TTL.
     """
 
     def __init__(self, shows_renewals: bool = True) -> None:
-        # Whether the remaining time that the backend reports for a lease jumps up at each renewal.
+        # True if this lock server's reports show when a lease is renewed: the lease's remaining time goes up.
         self._shows_renewals = shows_renewals
         # Maps each lease's id to two remaining times: the longest seen so far, and the latest.
         self._seen: dict[str, tuple[float, float]] = {}
         self._renewed: set[str] = set()
 
     def judge(self, claims: Iterable[ClaimView]) -> tuple[MemberStatus, ...]:
-        """Return the health of each group member from the time left on its lease (in ``claims``): alive, or suspect
-        if its renewal is overdue.
+        """Return whether each process in a cluster is "alive" or "suspect". A process is suspect if it is
+        late in renewing its lease.
+
+        ``claims`` has one entry per process, with the time left on its lease.
         """
         claims = list(claims)
         for claim in claims:
@@ -60,7 +61,7 @@ class LeaseLengths:
         return longest if claim.id in self._renewed else max(longest, beside_s)
 
     def keep(self, ids: set[str]) -> None:
-        """Forget the estimated TTLs of all leases except those in ``ids``."""
+        """Forget what has been observed about all leases except those whose IDs are in ``ids``."""
         self._seen = {id: seen for id, seen in self._seen.items() if id in ids}
         self._renewed &= ids
 

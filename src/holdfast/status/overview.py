@@ -54,7 +54,7 @@ class ElectionStatus:
 
 @dataclass(frozen=True, slots=True)
 class GroupStatus:
-    """A group and its members, in the order in which they joined."""
+    """A named group of cooperating processes, with its members in the order in which they joined."""
 
     name: str
     members: tuple[MemberStatus, ...]
@@ -62,7 +62,7 @@ class GroupStatus:
 
 @dataclass(frozen=True, slots=True)
 class Failover:
-    """One entry in the backend's history of failovers: an election got a new leader, or partitions got new owners."""
+    """A record of one failover: a new leader was elected, or parts of a workload passed to other processes."""
 
     kind: str
     name: str
@@ -74,15 +74,18 @@ class Failover:
 
     @property
     def at(self) -> float:
-        """When the failover was completed, in seconds since 1970, by the clock of the process that recorded it."""
+        """When the failover was completed, in seconds since 1970. The time comes from a client's
+        clock, not from the server's.
+        """
         return self.change.steps[-1].at if self.change.steps else 0.0
 
 
 @dataclass(frozen=True, slots=True)
 class Overview:
-    """A status report on the locks, elections, groups and partitions in one storage backend (engine).
+    """A status report on one coordination server: its locks, leader elections, process groups
+    and partitioned workloads.
 
-    ``at`` is the approximate time at which it was collected, in seconds since 1970.
+    ``at`` is roughly when the report was collected, in seconds since 1970.
     """
 
     at: float
@@ -118,18 +121,13 @@ async def gather(
     patience_s: float | None = None,
     most: int | None = None,
 ) -> Overview:
-    """Return the status of the locks, elections, groups and partitioned work on a backend.
+    """Fetch a status report on the server's locks, leader elections, process groups and partitioned workloads.
 
-    ``prefix`` filters them by name, with or without the kind: both "night" and "election:night"
-    match ``election:nightly``. Give the full ``kind:name`` to include an election or partitioned
-    work even if it has no members.
-
-    ``most`` limits the number of locks. Those with the most waiters are kept.
-
-    Servers do not report a lease's TTL, which is needed to spot overdue renewals. ``lengths`` is a `LeaseLengths`
-    object that estimates it. Pass the same object to repeated calls to improve its estimates.
-
-    Raises `Unavailable` if a request takes longer than ``patience_s`` seconds, by default the client's own limit.
+    - ``prefix`` filters by name: both "night" and "election:night" match ``election:nightly``. A full ``kind:name``
+      also finds an election or workload that has no members.
+    - ``lengths`` collects observations of leases, to spot late renewals. Pass the same object to repeated calls.
+    - ``patience_s`` is the timeout of each request, by default the client's own. Exceeding it raises `Unavailable`.
+    - ``most`` limits the number of locks. Those with the most waiters are kept.
     """
     return await look_at(session, await find(session, prefix, most, patience_s), prefix, lengths, patience_s)
 
@@ -141,13 +139,10 @@ async def look_at(
     lengths: LeaseLengths | None = None,
     patience_s: float | None = None,
 ) -> Overview:
-    """Fetch a status report on everything in ``found``, such as locks and leader elections. ``found`` is the result of
-    a search for names that start with ``prefix``.
+    """Fetch a status report on the locks and leader elections in ``found``, the result of a search for ``prefix``.
 
-    Servers do not report a lease's TTL, which is needed to spot overdue renewals. ``lengths`` is a `LeaseLengths`
-    object that estimates it. Reuse it between calls for better estimates.
-
-    ``patience_s`` is the timeout for each request.
+    ``lengths`` collects observations of leases, to spot late renewals. Pass the same object to repeated calls.
+    ``patience_s`` is the timeout of each request.
     """
     turnstiles = sorted([*found.fleet, *(one.turnstile for one in found.locks)], key=lambda one: one.address)
     snapshots = await look_at_turnstiles(session, turnstiles, patience_s)
@@ -164,29 +159,28 @@ async def look_at(
 
 
 def _set_of(partition: str) -> str:
-    """Return the name of the set of partitions to which ``partition`` belongs, such as ``orders`` for ``orders/12``."""
+    """Return the name of a workload, given the name of one of its partitions: ``orders/12`` gives ``orders``."""
     return partition.rpartition("/")[0]
 
 
 async def look_at_turnstiles(
     session: Session, turnstiles: Sequence[Turnstile], patience_s: float | None = None
 ) -> list[Snapshot]:
-    """Fetch who holds each of the locks ``turnstiles``, and who waits for it. Elections and groups count as locks here.
+    """Fetch a snapshot of the holders and waiters of each lock in the list ``turnstiles``. Locks that
+    are not in use are left out.
 
-    Return one snapshot for each lock that is in use. ``patience_s`` is the timeout for each request.
+    ``patience_s`` is the timeout of each request.
     """
     replies = await _call_in_batches(session, [session.engine.look(turnstile) for turnstile in turnstiles], patience_s)
     return [snapshot for snapshot in replies if snapshot.claims]
 
 
 async def read_records(session: Session, addresses: Sequence[str], patience_s: float | None = None) -> dict[str, bytes]:
-    """Read the values that the backend stores under the names ``addresses``, and return a dict from name to value.
-    Names without a value are left out.
+    """Read the values that the lock server stores under the keys ``addresses``, and return them as a dict. Keys
+    without a value are left out.
 
-    For example, the value for ``election:nightly`` describes that election's leader. The value for ``partitions:jobs``
-    says which process should own each partition of "jobs".
-
-    ``patience_s`` is the timeout for each request.
+    For example, the key ``election:nightly`` holds details about the leader of that election. ``patience_s`` is
+    the timeout of each request.
     """
     if not session.engine.capabilities.cells:
         return {}
@@ -207,11 +201,10 @@ def summarize(
     cells: Mapping[str, bytes],
     lengths: LeaseLengths,
 ) -> Overview:
-    """Build a status report from the raw data that was read from a backend at the time ``at``.
+    """Build a status report from raw data that was read from the lock server at the time ``at``.
 
-    - ``snapshots``: the holders and waiters of each lock, election and group.
-    - ``cells``: stored values by name. For example, ``election:nightly`` has details about that election's leader.
-    - ``lengths``: estimates of how long the leases last, which are needed to spot overdue renewals.
+    ``snapshots`` has the holders and waiters of each lock. ``cells`` has the values stored on the server, such as
+    details about an election's leader. ``lengths`` estimates the TTLs of leases, to spot late renewals.
     """
     records = {
         address.partition(":")[2]: LeadershipRecord.load(value)
@@ -260,7 +253,9 @@ def _election(snapshot: Snapshot, lengths: LeaseLengths, record: LeadershipRecor
 
 
 def _assignment(value: bytes | None) -> Assignment:
-    """Decode a stored assignment of partitions to members. Return an empty assignment if that is not possible."""
+    """Decode the stored table that says which worker process should own each partition of a workload. Return an empty
+    table if ``value`` is missing or unreadable.
+    """
     with contextlib.suppress(HoldfastError, ValueError, TypeError, LookupError):
         if value is not None:
             return Assignment.load(value)

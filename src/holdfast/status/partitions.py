@@ -40,15 +40,13 @@ class PartitionStatus:
 
 @dataclass(frozen=True, slots=True)
 class MemberPartitions:
-    """The status of one process in a group that divides partitions of work among its members.
+    """The status of one of the worker processes that share a partitioned workload.
 
-    ``owned`` is how many partitions the process owns, and ``wanted`` how many it should own. An application can report
-    a load for each partition. ``load`` is the sum for this process's partitions, or None if none was reported.
-
-    ``leaving`` is true while the process is on its way out of the group. It stays listed until others have
-    taken over its partitions.
-
-    ``member`` has the process's lease and health. It is None if the process is leaving or has left.
+    - ``owned``: how many partitions the worker has.
+    - ``wanted``: how many it should have.
+    - ``load``: the total load that the application has reported for them, or None.
+    - ``leaving``: true while a departing worker waits for others to take over its partitions.
+    - ``member``: the worker's lease and health. None if it is leaving or has left.
     """
 
     name: str
@@ -62,10 +60,11 @@ class MemberPartitions:
 
 @dataclass(frozen=True, slots=True)
 class PartitionsStatus:
-    """The status of a set of partitions: the processes (members) that share them, and the owner of each partition.
+    """The status of a workload that is split into partitions: its worker processes, and which
+    worker owns each partition.
 
-    ``count`` is the number of partitions, or 0 if that is unknown. ``epoch`` is the version number of the current
-    assignment. ``declined`` maps a partition's number to the members that have reported that they cannot process it.
+    ``count`` is the number of partitions, or 0 if unknown. ``epoch`` is the version number of their assignment to
+    workers. ``declined`` maps a partition's number to the workers that cannot process it.
     """
 
     name: str
@@ -77,7 +76,7 @@ class PartitionsStatus:
 
     @property
     def handed_over(self) -> tuple[PartitionStatus, ...]:
-        """The partitions that are moving from one owning process to another right now."""
+        """The partitions of this workload that are being handed over from one worker process to another."""
         return tuple(place for place in self.places if place.handing_over)
 
     @property
@@ -88,18 +87,17 @@ class PartitionsStatus:
 def summarize(
     name: str, members: Sequence[MemberStatus], count: int, held: Mapping[int, Snapshot], assignment: Assignment
 ) -> PartitionsStatus:
-    """Build the status report for the work ``name``, which is split into ``count`` partitions.
+    """Build a status report on a workload that worker processes share. The workload is called ``name``,
+    and has ``count`` partitions.
 
-    ``members`` are the processes that share the work. ``assignment`` says which process should own each partition.
-
-    ``held`` shows the actual owners. It maps a partition's number to a snapshot of its lock, if anyone
-    holds or waits for that lock.
+    ``members`` are the workers. ``assignment`` says who should own each partition. A worker actually owns a partition
+    while it holds that partition's lock. ``held`` has snapshots of the locks in use, by partition number.
     """
     if count not in (0, len(assignment.places)):
         assignment = Assignment.new(count)  # the number of partitions has changed, so start afresh
     count = count or len(assignment.places)
     here: dict[str, MemberStatus] = {}
-    # The processes that are leaving the group. Maps the internal name of each to a readable label for the report.
+    # Maps the internal name of each departing worker process to the name to display for it.
     leaving: dict[str, str] = {}
     for member in members:
         worker = _member_name(member.claim)
@@ -144,8 +142,8 @@ def summarize(
 
 
 def _member_name(claim: ClaimView) -> str:
-    """Return the name that identifies a process in the stored assignment of partitions. ``claim`` is the process's
-    entry in its group's list of members.
+    """Return the name under which a worker process is assigned its share of a workload. ``claim`` is the entry that the
+    worker registered on the lock server.
     """
     with contextlib.suppress(HoldfastError):
         # The payload may come from another version of holdfast, in a format that this version cannot read. Use
@@ -155,8 +153,8 @@ def _member_name(claim: ClaimView) -> str:
 
 
 def _display_names(members: Mapping[str, MemberStatus]) -> dict[str, str]:
-    """Return a unique display name for each process that shares a set of partitions: its given name, or
-    else its host and process id.
+    """Return a unique display name for each worker process in ``members``: the name that the user gave it, or
+    else its host and process ID.
     """
     called: dict[str, str] = {}
     for worker, member in members.items():

@@ -127,13 +127,13 @@ class Client(ClientBase):
         return Election(self, elections.rules(self.capabilities, name, ttl_s, on_unsure))
 
     def partitions(self, name: str, count: int, ttl_s: float | None = None) -> Partitions:
-        """Return the workload ``name``, split into ``count`` partitions. The partitions are divided among the live
-        processes that join the workload.
+        """Return an object through which processes divide a thread, such as reading the ``count`` shards of a queue.
 
-        The partitions are numbered from 0. All processes must pass the same ``count``.
+        The thread is split into ``count`` partitions, numbered from 0. Your code decides what each number stands for.
+        Processes that join under the same ``name`` share the partitions, and must all pass the same ``count``.
 
-        If a process dies, its partitions go to others within ``ttl_s`` seconds. The default is 15 seconds. On a backend
-        that ties leases to client sessions, such as ZooKeeper, the default is the session timeout.
+        If a process dies, the others take over its partitions within ``ttl_s`` seconds. The default is 15 seconds, or
+        the session timeout on a backend such as ZooKeeper.
         """
         ttl_s = lock_options.ttl_of(self.capabilities, ttl_s)
         return Partitions(self, membership.member_turnstile(self.capabilities, name, count, ttl_s), ttl_s)
@@ -151,9 +151,10 @@ class Client(ClientBase):
         return leases.hand_out(lease)
 
     def ping(self, timeout_s: float | None = None) -> None:
-        """Send one request to the engine, and wait for the reply.
+        """Check that the lock server is reachable, by sending it one request.
 
-        Raises `Unavailable` if there is none within ``timeout_s`` seconds, by default the client's ``patience_s``.
+        Raises `Unavailable` if no reply comes within ``timeout_s`` seconds. The default is the client's
+        request timeout, ``patience_s``.
         """
         session = self.session
         drive(session.call(session.engine.ping(), deadline(session.runtime, timeout_s)))

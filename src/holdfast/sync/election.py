@@ -82,17 +82,19 @@ class Election:
         return follow(session, elections.watch(session, self._rules), timeout_s)
 
     def hand_over(self, to: str | None = None, *, stay_out_s: float = 0.0, timeout_s: float | None = None) -> Leader:
-        """Ask the current leader to stop its work and resign. Return the next leader as soon as it has taken over.
+        """Ask the leader of this election to stop its work and resign. Wait for its successor to take
+        over, and return the successor.
 
-        If no other candidate is waiting, the leader carries on until one appears. The old and the new leader never work
-        at the same time. `holdfast lead` responds to such requests; your own programs can do so with
-        `Leadership.on_hand_over`.
+        The two never work at the same time. If no successor is waiting, the leader carries on until one appears.
 
-        ``to`` names the next leader, by its host or as ``host:pid``. The former leader is asked not to campaign
-        for ``stay_out_s`` seconds.
+        ``to`` picks the successor, by its host or as ``host:pid``. ``stay_out_s`` asks the old leader not to run for
+        election for that many seconds.
 
-        Raises `AcquireTimeout` if the handover has not happened within ``timeout_s`` seconds. The timeout does not undo
-        a handover that has begun: the leader still resigns, and the longest-waiting candidate takes over.
+        Raises `AcquireTimeout` after ``timeout_s`` seconds. A handover that has already begun still goes ahead, and the
+        process that has waited longest takes over.
+
+        The leader must handle the request, with `Leadership.on_hand_over`. The command
+        `holdfast lead` does so automatically.
         """
         return drive(hand_over.hand_over(self._client.session, self._rules, to, stay_out_s, timeout_s))
 

@@ -57,7 +57,7 @@ class ClientBase(pickling.OneInProcess):
 
     @property
     def capabilities(self) -> Capabilities:
-        """What this client's engine supports and guarantees."""
+        """What this client's lock backend, such as Redis or SQLite, supports and guarantees."""
         return self._engine.capabilities
 
     @property
@@ -115,10 +115,11 @@ def whoami() -> str:
 
 
 def reduce_client(engine: Capabilities, again: Callable[[], Any] | None, is_closed: bool) -> tuple[Any, ...]:
-    """Return the ``__reduce__`` value for pickling a client. The process that unpickles it calls ``again`` to
-    create an equivalent client.
+    """Return the ``__reduce__`` value for pickling a lock client. ``again`` is a factory function, which creates an
+    equivalent client in the process that unpickles it.
 
-    Raises `Unsupported` if the client's engine exists only in this process, as ``memory://`` does.
+    ``engine`` describes the lock backend. Raise `Unsupported` if that exists only in this
+    process, as ``memory://`` does.
     """
     if engine.scope == "process":
         raise Unsupported(

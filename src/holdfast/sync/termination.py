@@ -51,19 +51,18 @@ class ReleasingDefault(int):
             signal.raise_signal(signum)
 
     def __del__(self) -> None:
-        # Python drops this handler when the program installs its own SIGTERM handler. Watch the program's handler, so
-        # that holdfast can take over again once it is removed.
+        # This object is holdfast's SIGTERM handler, so it is garbage-collected when the program replaces it with its
+        # own. `_follow` reinstalls holdfast's handler if the program later removes the replacement.
         _follow(_signal.getsignal(signal.SIGTERM))
 
 
 def watch(engine: Capabilities, session: Session | None = None) -> None:
-    """Install a SIGTERM handler that releases this process's leases. If a client's ``session`` is given, add it to the
-    sessions whose leases the handler releases.
+    """Make sure that SIGTERM releases the locks held through ``session``, a client's link to the lock backend.
 
-    Only the main thread can install a handler, but a session may be opened in any thread. So a client calls this twice:
-    without ``session`` when it is created, and with ``session`` once it has one.
+    Without ``session``, only install the signal handler. A client does that when it is created, because only the
+    main thread may install one.
 
-    ``engine`` describes the lock backend. Do nothing if that backend notices by itself when a process ends.
+    Do nothing if the backend, described by ``engine``, notices dead processes by itself.
     """
     if engine.scope != "fleet":
         return
@@ -73,17 +72,16 @@ def watch(engine: Capabilities, session: Session | None = None) -> None:
 
 
 def _install(_: object = None) -> None:
-    """Install a SIGTERM handler that releases this process's leases before it exits.
+    """Install a SIGTERM handler that releases this process's locks before it exits.
 
-    If the program has its own SIGTERM handler, leave that in place, and keep a weak reference to it. When the
-    program removes its handler, Python garbage-collects it. The weak reference then calls this function again,
-    passing itself as the unused argument.
+    If the program has its own handler, postpone this until that handler is removed. This function then runs again as a
+    `weakref` callback, which is why it takes an unused argument.
     """
     if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
         _follow(_signal.getsignal(signal.SIGTERM))
+    # Process 1, such as a container's main process, needs no handler, because SIGTERM does not terminate it by default.
     elif os.getpid() != 1 and not _is_handled_in_c(signal.SIGTERM):
-        # Install no handler in process 1, such as a container's main process, because SIGTERM does not terminate it by
-        # default. Outside the main thread, installing a handler raises ValueError, which is ignored.
+        # Only the main thread may install a signal handler. Other threads get a ValueError, and go on without one.
         with contextlib.suppress(ValueError):
             _signal.signal(signal.SIGTERM, ReleasingDefault(signal.SIG_DFL))
 
@@ -93,18 +91,16 @@ _followed: weakref.ref[Any] | None = None
 
 
 def _follow(handler: Any) -> None:
-    """Arrange for holdfast's SIGTERM handler to be installed once the program removes its own ``handler``.
+    """Install holdfast's SIGTERM handler later, once the program has removed its own ``handler``. Python has no hook
+    for that, so wait for ``handler`` to be garbage-collected.
 
-    Python has no hook for that event. But a removed handler is usually garbage-collected, and a weak
-    reference can detect that.
-
-    For example, uvicorn catches SIGTERM, shuts down, removes its handler, and sends itself SIGTERM again. Holdfast's
-    handler must be in place by then, or the process would die without releasing its locks.
+    For example, uvicorn catches SIGTERM, removes its handler, and sends itself SIGTERM again. Holdfast must catch that
+    second signal to release its locks.
     """
     global _followed  # noqa: PLW0603
     if callable(handler) and not isinstance(handler, ReleasingDefault):
-        # `weakref.ref` may raise TypeError if the handler is a built-in function. Ignore that, because such a function
-        # is never garbage-collected anyway.
+        # Call `_install` when the program's own signal handler is garbage-collected. A built-in function may raise
+        # TypeError here, but it would never be collected anyway.
         with contextlib.suppress(TypeError):
             _followed = weakref.ref(handler, _install)
 

@@ -54,10 +54,10 @@ def new_lock(_: Session) -> OneCallAtATime:
 def check_function(function: Callable[P, R]) -> Callable[P, R]:
     """Check that a blocking (non-async) lock can decorate ``function``, and return the function to decorate.
 
-    Raise `Misuse` for an async function or a generator. Its body would run only after the lock was released.
+    Raise `Misuse` for an async function or a generator, whose body would run after the lock is released.
 
-    An ordinary function that wraps an async one is allowed, because it may run the coroutine to the end itself. It is
-    returned with an added check, which raises `Misuse` if a call returns a coroutine.
+    A sync wrapper around an async function can be checked only when called. The returned function then raises `Misuse`
+    if the result is a coroutine.
     """
     title = getattr(function, "__qualname__", repr(function))
     if not callable(function):

@@ -42,13 +42,11 @@ class BlockedThreads:
         self._places: weakref.WeakKeyDictionary[threading.Thread, _Place] = weakref.WeakKeyDictionary()
 
     def has(self, thread: threading.Thread, frame: FrameType | None) -> bool:
-        """Check ``thread`` once more, and return whether it counts as blocked. ``frame`` is its current stack frame.
+        """Sample ``thread`` at its current stack ``frame``, and return whether a test's simulated
+        clock can stop waiting for it.
 
-        In a test, the simulated clock advances only when the other threads are blocked. A thread counts as blocked once
-        `LOOKS` calls have found it asleep at the same instruction.
-
-        A thread that never pauses would hold up the clock forever. So it also counts as blocked after running
-        for `RUNS_S` real seconds.
+        That is so once `LOOKS` samples have found the thread asleep at the same instruction. It is also so after the
+        thread has run for `RUNS_S` real seconds, so that a busy loop cannot hang the test.
         """
         instruction = frame and (frame.f_code, frame.f_lasti)
         place = self._places.get(thread)
@@ -63,11 +61,8 @@ class BlockedThreads:
         return place.looks >= LOOKS or monotonic() - place.runs_since > RUNS_S
 
     def forget(self, thread: threading.Thread) -> None:
-        """Reset the check of whether ``thread`` is blocked. A thread counts as blocked after it was seen at the same
-        instruction several times, and this discards those sightings.
-
-        The test's simulated clock calls this for a thread that is waiting for that clock. Only other kinds of waiting,
-        such as for an event, should count as blocked.
+        """Discard what has been observed about ``thread``, so that the next check of whether it is
+        blocked starts from scratch.
         """
         self._places.pop(thread, None)
 

@@ -57,9 +57,11 @@ class FakeTaskMailbox(TaskMailbox):
 class AsyncClock:
     """The simulated clock of an asyncio test. Leases, renewals and timeouts follow it, and `advance` moves it.
 
-    The clock also moves by itself in two cases. One is when holdfast sleeps before a retry. The other is when a
-    task has waited with a timeout for one real second. The clock then jumps from one pending deadline to the
-    next, until that wait ends.
+    The clock also moves by itself in two cases:
+
+    - Holdfast sleeps before retrying a request.
+    - A task has waited with a timeout for one real second. The clock then skips ahead until that wait ends, firing any
+      earlier timers in order.
     """
 
     def __init__(self) -> None:
@@ -97,19 +99,18 @@ class AsyncClock:
     # The following methods are called by the client's runtime, not by tests.
 
     def use(self) -> None:
-        """Record that an asyncio task has just used the test client.
+        """Tell this simulated clock that an asyncio task has just made a holdfast call, and so is still active.
 
-        The simulated clock advances only when no task has used the client for several iterations of the event loop.
-        This call restarts that count.
+        The clock advances only after several iterations of the event loop have passed without such activity.
         """
         self._steps += 1
 
     async def wait(self, mailbox: FakeTaskMailbox, deadline: float, moves_after_s: float) -> Signal | None:
-        """Wait for the next notification in ``mailbox``, and return it. Return None if the simulated clock
+        """Return the next notification from the queue ``mailbox``, or None if the test's simulated clock
         reaches ``deadline`` first.
 
-        A test might never advance the clock, and would then hang here. So after ``moves_after_s`` seconds of real time,
-        this method starts to advance it. Each step goes to the earliest deadline of any waiting task.
+        After ``moves_after_s`` real seconds of waiting, this method advances the clock itself, one timer at a time.
+        That keeps the test from hanging.
         """
         wait = object()
         self._waits[wait] = mailbox, deadline
@@ -227,10 +228,9 @@ class AsyncFakeClient(aio.Client):
         return self._others[-1]
 
     def lose(self, lease: LeaseBase) -> None:
-        """Make the holder of ``lease`` lose its lock, as if the server had evicted that holder.
+        """Simulate the loss of a lock: the holder of ``lease`` loses it, as if evicted by the server.
 
-        Leases of a test client also have a method ``lose()`` that does the same. That method is added at run time, so
-        type checkers do not know it.
+        ``lease.lose()`` does the same, but type checkers reject that call. Use this method in type-checked tests.
         """
         take_away(lease)
 

@@ -57,8 +57,8 @@ class FakeThreadMailbox:
             self._changed.notify_all()
 
     def begin_wait(self) -> None:
-        """Discard all queued notifications, so that the thread that owns this mailbox
-        blocks until a new one arrives.
+        """Empty this thread's queue of notifications, so that its next wait is ended only by a new
+        notification and not by an old one.
         """
         self.signals.clear()
 
@@ -68,7 +68,7 @@ class Clock:
 
     The clock also moves by itself in two cases:
 
-    - Holdfast sleeps between two attempts.
+    - Holdfast sleeps before retrying a request, for example to an unavailable server.
     - The test's own thread waits with a timeout, and no other thread is running that could call `advance`.
     """
 
@@ -89,11 +89,11 @@ class Clock:
     def advance(self, seconds: float, *, waiters: int = 0) -> None:
         """Move the simulated clock forward by ``seconds``.
 
-        All renewals, expiries and timeouts in that period happen in order, before this method returns. Each of the
-        test's threads that wakes up gets to run until it ends, waits again, or has run for one real second.
+        All renewals, expiries and timeouts in that period happen in order, before this method returns. They may wake
+        threads of the test. Each such thread gets up to one real second to finish or block again.
 
-        ``waiters`` is for tests that have just started other threads. The clock does not move until that many threads
-        are waiting, either for a lock or for simulated time to pass.
+        If the test has just started threads, pass their number as ``waiters``. The clock then moves only once that many
+        threads are waiting for a lock or for simulated time.
         """
         if not seconds >= 0:
             raise Misuse(f"the simulated clock cannot go back: seconds must be 0 or more, not {seconds!r}")
@@ -111,8 +111,8 @@ class Clock:
     # The following methods are called by the simulated client, not by tests.
 
     def use(self) -> None:
-        """Register the current thread as a user of the test client. The simulated clock advances only while
-        all such threads are waiting.
+        """Tell this simulated clock that the current thread makes holdfast calls. From then on, the clock waits for the
+        thread to block before it advances.
         """
         self._users.add(threading.current_thread())
 
@@ -140,11 +140,11 @@ class Clock:
 
     @contextlib.contextmanager
     def joining(self) -> Generator[FakeThreadMailbox]:
-        """Return a context manager for waiting on a helper thread. Inside the block, the waiting thread does not
-        hold up the simulated clock.
+        """Return a context manager that lets a test's simulated clock advance while the calling thread
+        waits for a worker thread.
 
-        Pass the yielded object to the helper thread. The helper must call the object's ``begin_wait()`` when it starts,
-        and ``post()`` when it ends. The clock treats the waiting thread as idle only between those two calls.
+        The worker reports its progress on the yielded object: ``begin_wait()`` means "started", and ``post()`` means
+        "finished". In between, the clock does not wait for the calling thread.
         """
         mailbox = FakeThreadMailbox(self.changed)
         mailbox.post(Signal(model.NUDGE))
@@ -191,8 +191,10 @@ class Clock:
         return not mailbox.signals and self._now < deadline
 
     def _busy(self) -> threading.Thread | None:
-        """Return a thread of the test that uses the holdfast client and is not blocked, or None if all such threads are
-        waiting. The calling thread is ignored.
+        """Return a thread that is still running and so keeps the simulated clock from
+        advancing, or None if there is none.
+
+        Only threads that make holdfast calls are considered, and never the calling thread.
         """
         frames = _current_frames()
         for thread in {*self._users, *self._spawned} - {threading.current_thread()}:
@@ -220,8 +222,8 @@ class Clock:
             self.changed.notify_all()
 
     def _settle(self) -> None:
-        """Wait until every other thread that uses the test client is blocked or has ended, so that the
-        simulated clock can move on.
+        """Wait until it is safe to advance a test's simulated clock: all other threads that make holdfast calls
+        must have blocked or ended.
         """
         self._await(lambda: self._busy() is None, "the threads to come to rest")
 
@@ -331,7 +333,9 @@ class FakeThreads(ThreadRuntime):
 
 
 class FakeSession(Session):
-    """The session of a blocking test client. Its leases have the method ``lose()``, which takes the lock away."""
+    """The session behind `FakeClient`, the fake lock client for non-async tests. It gives each lease a ``lose()``
+    method, with which a test simulates losing the lock.
+    """
 
     def watch_handle(self, claim_state: ClaimState, handle: object) -> None:
         super().watch_handle(claim_state, handle)
@@ -339,9 +343,9 @@ class FakeSession(Session):
 
 
 class FakeClient(sync.Client):
-    """A blocking client for tests, with an engine in memory and a simulated clock.
+    """A fake holdfast client for testing non-async code. It keeps its locks in memory, and runs on a simulated clock.
 
-    ``clock.advance`` lets time pass, and ``engine.unavailable`` makes the engine fail.
+    ``clock.advance`` lets time pass. ``engine`` is the fake lock server, and ``engine.unavailable`` makes it fail.
     """
 
     def __init__(self, engine: ScriptedEngine, clock: Clock, patience_s: float, hooks: Sequence[Hook]) -> None:
@@ -355,18 +359,17 @@ class FakeClient(sync.Client):
         return FakeSession(self.engine, runtime, patience_s=self._patience_s, owner=sync.whoami(), hooks=self._hooks)
 
     def other(self) -> FakeClient:
-        """Return a new test client that plays the role of another process.
+        """Return a second fake client, to play the role of another process in a test.
 
-        It shares this client's engine and simulated clock, and is closed when this client is closed.
+        Both clients see the same locks and the same simulated time. Closing this client also closes the new one.
         """
         self._others.append(FakeClient(self.engine, self.clock, self._patience_s, self._hooks))
         return self._others[-1]
 
     def lose(self, lease: LeaseBase) -> None:
-        """Make the holder of ``lease`` lose its lock, as if the server had evicted that holder.
+        """Simulate the loss of a lock: the holder of ``lease`` loses it, as if evicted by the server.
 
-        Leases of a test client also have a method ``lose()`` that does the same. That method is added at run time, so
-        type checkers do not know it.
+        ``lease.lose()`` does the same, but type checkers reject that call. Use this method in type-checked tests.
         """
         take_away(lease)
 

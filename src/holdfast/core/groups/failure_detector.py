@@ -93,7 +93,9 @@ class FailureDetector:
         self.learn(expected_s)
 
     def learn(self, interval_s: float) -> None:
-        """Add the number of seconds between two heartbeats to the statistics."""
+        """Record that ``interval_s`` seconds passed between two heartbeats of the monitored process. Update the mean
+        and standard deviation of these intervals.
+        """
         self._intervals.append(interval_s)
         known, count = self._intervals, len(self._intervals)
         self.mean_s = sum(known) / count
@@ -144,20 +146,20 @@ class HeartbeatHistory:
         longer, self.length_s = remaining_s > 1.1 * self.length_s, max(self.length_s, remaining_s)
         self.remaining_s, self.looked_at = remaining_s, now
         if longer:
-            # We estimate the lease's TTL from the time that it has left, and this reading shows that our estimate was
-            # too low. Restart the failure detector with the new value.
+            # The monitored process's lease is longer than we had assumed, so its heartbeats (lease renewals) will be
+            # further apart. Restart the failure detector with that expectation.
             self.detector, self.renewed_until = FailureDetector(remaining_s * EXPECTED_SHARE), end
         elif gap_s > MAX_GAP_SHARE * self.detector.mean_s:
             self.renewed_until = end
         elif rose:
             interval_s, self.renewed_until = end - self.renewed_until, end
-            # Cap the heartbeat interval that the failure detector learns from, so that one very long gap does not make
-            # it slow to suspect the member.
+            # Cap the recorded time between two heartbeats. Otherwise, one very long pause would teach the failure
+            # detector to tolerate long silences.
             longest_s = self.detector.silence_s(self._threshold)
             self.detector.learn(min(max(interval_s, 0.0), longest_s))
         else:
-            # We saw no renewal, so the new estimate of the lease's expiry time (`end`) should equal the previous one.
-            # Keep the earlier of the two, because network delay only ever makes an estimate later.
+            # The monitored process has not renewed its lease, so `end` is just another measurement of the same expiry
+            # time. Network delay makes such measurements too late, so the earliest is the most accurate.
             self.renewed_until = min(self.renewed_until, end)
 
     @property
@@ -171,8 +173,8 @@ class HeartbeatHistory:
 
         At 3, only one healthy process in 1000 would be silent for this long.
         """
-        # `silent_s` is the time since the last heartbeat, as measured when the server was last polled. So phi rises
-        # with each poll, not continuously.
+        # The result changes only when the server is polled, because that is when `silent_s`, the time since the
+        # last heartbeat, is measured.
         return self.detector.phi(self.silent_s)
 
     @property

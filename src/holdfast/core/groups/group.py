@@ -29,9 +29,10 @@ log = get_logger("holdfast.group")
 
 
 def group_turnstile(engine: Capabilities, name: str) -> Turnstile:
-    """Return the turnstile (a named queue on the engine) that has one entry for each member of the group ``name``.
+    """Return the description of the lock that represents the group of processes called ``name``. Any number of
+    processes can hold that lock, and its holders are the group's members.
 
-    Raises `Unsupported` if the engine does not support groups of processes.
+    Raises `Unsupported` if the backend, described by ``engine``, does not support groups.
     """
     if not engine.groups:
         raise Unsupported(
@@ -43,8 +44,10 @@ def group_turnstile(engine: Capabilities, name: str) -> Turnstile:
 def new_member(
     session: Session, turnstile: Turnstile, payload: bytes, ttl_s: float | None, mailbox: Mailbox | None = None
 ) -> ClaimState:
-    """Create the object that tracks this process's membership in the group of processes that ``turnstile`` identifies.
-    Nothing is sent to the server yet.
+    """Prepare this process to join a group of processes, and return the object that will track its membership. Nothing
+    is sent to the server yet.
+
+    A group is a lock that all its members hold at once; ``turnstile`` is that lock.
     """
     check_payload(payload)
     ttl_s = ttl_of(session.engine.capabilities, ttl_s)
@@ -55,7 +58,8 @@ async def join(session: Session, claim_state: ClaimState) -> None:
     """Join a group of processes, and wait for the server's confirmation."""
     try:
         while (await session.enter(claim_state, nowait=False)).state is not State.ADMITTED:
-            # Group membership is a lease, and this one expired before the server's reply arrived. Join again.
+            # Any other state means that the new membership expired before the server's reply arrived. Loop,
+            # and send the request again.
             pass
         session.mark_held(claim_state)
     except BaseException:
@@ -64,7 +68,9 @@ async def join(session: Session, claim_state: ClaimState) -> None:
 
 
 async def members(session: Session, turnstile: Turnstile, timeout_s: float | None) -> list[Member]:
-    """Return the members of the group ``turnstile``, in the order in which they joined."""
+    """Return the processes that belong to a group, in the order in which they joined. ``turnstile``
+    identifies the group on the server.
+    """
     return (await _look(session, turnstile, deadline(session.runtime, timeout_s)))[0]
 
 
@@ -93,15 +99,17 @@ class HealthCheck:
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         self._session = session
         self._turnstile = turnstile
-        # Lease renewals serve as heartbeats, but we cannot observe them on every backend. Some backends keep all of a
-        # client's leases alive through one session. Only those backends set `capabilities.ttl_s`.
+        # We detect failed processes by watching them renew their leases. Backends such as ZooKeeper have sessions
+        # instead, so there are no renewals to watch. Only those backends set `ttl_s`.
         shows_renewals = session.engine.capabilities.ttl_s is None
         self._roster = Roster(check_threshold(threshold), shows_renewals)
         self._watch = Watch(session, turnstile, self._list)
 
     @property
     def view(self) -> GroupView:
-        """The most recently polled list of the group's members, with the health of each."""
+        """The processes in the monitored group and whether each seems alive, as of the last time that this
+        monitor polled the server.
+        """
         return self._roster.view
 
     async def _list(self) -> tuple[GroupView, float]:
@@ -129,8 +137,7 @@ class MemberEvents(HealthCheck):
         """Wait until a process joins the group, leaves it or fails. Return None if nothing happens
         by the deadline ``until``.
 
-        Otherwise return ``(event,)``. All watchers wrap their result in a tuple, because some
-        can report None as a value.
+        The event is returned as ``(event,)``, to match the interface of `Watch.next_change`.
         """
         while not self._events:
             if await self._watch.next_change(until) is None:
@@ -146,7 +153,8 @@ class BackgroundHealthCheck(HealthCheck):
     """A background monitor that polls a group of processes, and detects members whose heartbeats have stopped."""
 
     async def begin(self) -> None:
-        """Fetch the member list of the monitored group once, then keep polling it in the background.
+        """Start monitoring which processes in a group are alive. Fetch the list of processes once, then keep
+        polling it in the background.
 
         Raises `Unavailable` if the first fetch fails.
         """
@@ -180,10 +188,10 @@ class BackgroundHealthCheck(HealthCheck):
 
 
 class HealthBase(StaysInProcess):
-    """A view of which members of a group are alive, which is updated in the background.
+    """A view of which processes in a group are alive. It is updated in the background until it is
+    closed or garbage-collected.
 
-    The updates end when this object is closed or garbage-collected. The methods are thread-safe and do no I/O: they
-    answer from the member list that was last read from the engine.
+    The methods are thread-safe and do no I/O: they answer from the last reply of the server.
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
@@ -213,10 +221,12 @@ class HealthBase(StaysInProcess):
         return self._view.state_of(member)
 
     def phi(self, member: Member | str) -> float:
-        """Return the failure detector's suspicion level (phi) for a member, based on the time since its last heartbeat.
-        At 3, only one in 1000 healthy members would be silent for so long.
+        """Return how strongly the process ``member`` is suspected of having failed (phi). The value grows while it
+        sends no heartbeat.
+
+        A result of 1 means that a healthy process has a 1 in 10 chance of such a long silence. 2 means 1 in 100,
+        3 means 1 in 1000, and so on.
         """
-        # The scale is logarithmic: 1 means one in 10 healthy members, 2 means one in 100, and so on.
         return self._view.phi(member)
 
     @property
@@ -236,7 +246,7 @@ class HealthBase(StaysInProcess):
         return self._check.view
 
     def close(self) -> None:
-        """Stop updating the health of the group's members. The last known state can still be read."""
+        """Stop polling the server for which processes are alive. The last known state can still be read."""
         self._check.end()
 
     def __repr__(self) -> str:

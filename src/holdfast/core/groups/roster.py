@@ -82,11 +82,11 @@ class GroupView:
         return self._health_of(member)[0]
 
     def phi(self, member: Member | str) -> float:
-        """Return the failure detector's suspicion level (phi) for a group member. It grows with the time since
-        the member's last heartbeat.
+        """Return how strongly the process ``member`` is suspected of having failed (phi). The value grows
+        while it sends no heartbeat.
 
-        At 3, only one in 1000 healthy members would be silent for so long. The result is `MAX_PHI` if
-        the group has no such member.
+        For example, a result of 3 means that a healthy process has a 1 in 1000 chance of such a long silence. An
+        unknown process gets `MAX_PHI`.
         """
         return self._health_of(member)[1]
 
@@ -110,13 +110,12 @@ class Roster:
     """The members of a group, and which of them are alive."""
 
     def __init__(self, threshold: float, shows_renewals: bool) -> None:
-        """Create an empty roster, which tracks the processes in a group and whether they are alive.
+        """Create an empty list of processes, to track which of them still renew their leases and so seem alive.
 
-        ``threshold`` is the suspicion level (phi) at which a process is suspected of having failed. ``shows_renewals``
-        says whether the server reports lease renewals, which serve as heartbeats.
+        The higher ``threshold`` is, the later a silent process is suspected of having failed; see `FailureDetector`.
+
+        Pass ``shows_renewals=False`` if the server does not report renewals. Every listed process then counts as alive.
         """
-        # If the server does not report renewals, there are no heartbeats to check. Every member then counts as alive
-        # for as long as the server lists it.
         self.view = GroupView()
         self.check_in_s = NEVER_S
         """How many seconds to wait before fetching the group's member list again. A longer wait could miss a heartbeat,

@@ -27,15 +27,15 @@ changes whose notification was lost.
 
 
 def check_in_s(runtime: Runtime, end_s: float) -> float:
-    # Add random jitter, so that the clients that watch the same state do not all poll the server at the same moment.
+    # Add random jitter, so that clients do not all poll the server at the same moment.
     return max(0.02, min(LOOK_S, end_s + 0.005)) + runtime.random() * 0.02
 
 
 class ReadState(Protocol[T_co]):
     """The type of a callback that reads some shared state from the server, for example who leads an election."""
 
-    # The callback returns the state, and the number of seconds after which to read it again. That is when the state
-    # could change without a notification, for example because the leader's lease expires.
+    # The callback returns the state, and how many seconds to wait at most before reading it again. Some changes, such
+    # as the expiry of a leader's lease, send no notification.
 
     async def __call__(self) -> tuple[T_co, float]: ...
 
@@ -51,11 +51,11 @@ class ChangeSource(Protocol[T_co]):
 
 
 class Watch(Generic[T]):
-    """A watcher that reports changes of some shared state, such as the leader of an election.
+    """A watcher that reports changes of some state on the server, such as who leads an election. It may skip
+    intermediate states, but always reports the latest.
 
-    It always reports the latest state, but may skip intermediate ones. ``read`` is the function that fetches the state.
-    ``turnstile`` identifies a queue on the server, such as the election's candidates. The watcher calls ``read``
-    whenever a client joins or leaves that queue, and also about every 5 seconds.
+    It fetches the state by calling ``read`` about every 5 seconds. It also does so whenever a client joins or leaves
+    the election or group that ``turnstile`` identifies.
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, read: ReadState[T]) -> None:
@@ -70,8 +70,7 @@ class Watch(Generic[T]):
         self._last: T | None = None
 
     async def look(self) -> T:
-        """Read the current value of the shared state that is being watched, such as the leader of
-        an election, and return it.
+        """Fetch and return the value that this watcher follows, for example the current leader of an election.
 
         Raises `Unavailable` if the server cannot be reached, and `Misuse` once the client is closed.
         """
@@ -85,12 +84,13 @@ class Watch(Generic[T]):
         return found
 
     async def next_change(self, until: float = NEVER_S) -> tuple[T] | None:
-        """Wait until the watched state changes, and return the new state as a one-element tuple.
+        """Wait until the value that this watcher follows, such as an election's leader, changes. The
+        first call returns at once.
 
-        The first call returns the current state at once. Return None if nothing has changed by the deadline
-        ``until``, or if `end` is called.
+        Return ``(value,)``, since the value itself may be None. Return None if the deadline ``until``
+        passes, or if `end` is called.
 
-        If the engine cannot be reached, keep retrying until the deadline, and then raise `Unavailable`. Permanent
+        If the server is unreachable, retry until the deadline, and then raise `Unavailable`. Permanent
         errors are raised immediately.
         """
         runtime = self._session.runtime
@@ -126,7 +126,7 @@ class Watch(Generic[T]):
         )
 
     async def _wait(self, until: float) -> bool:
-        """Wait until the engine reports that the watched state may have changed. Return False if the
+        """Wait for a change notification from the server, and return True. Return False if the
         deadline ``until`` passes first.
         """
         runtime = self._session.runtime
@@ -147,7 +147,7 @@ class Watch(Generic[T]):
         self.mailbox.post(Signal(model.NUDGE))
 
     async def stop(self) -> None:
-        """Stop watching: unsubscribe from the server's notifications about changes of the watched state."""
+        """Unsubscribe from the server's change notifications, for example about who leads an election."""
         if self._watching:
             self._watching = False
             await self._session.unwatch(self._turnstile, self.mailbox)

@@ -32,19 +32,17 @@ async def resolve(result: Any) -> Any:
 
 
 async def release_unused(lease: LeaseBase) -> None:
-    """Release a ``lease`` that the application never got to use.
+    """Release a ``lease`` that was acquired but never given to the application.
 
-    `Both` acquires a holdfast lock together with another library's lock. It calls this function to clean
-    up when that attempt fails.
+    This is the cleanup after a failed attempt to acquire two locks together.
     """
-    # Do not wait for retries: if the first attempt to release the lock fails, the client
-    # keeps trying in the background.
+    # The `0.0` below means that we wait for only one attempt to release the lock. Any retries happen in the background.
     claim_state = lease._claim_state  # pyright: ignore[reportPrivateUsage]
     if type(claim_state) is ClaimState:
         await lease._session.undo(claim_state, 0.0)  # pyright: ignore[reportPrivateUsage]
     else:
-        # The lock has `sticky=True`, so the client keeps its lease for reuse. `release()` then normally returns without
-        # contacting the server, and does not delay this cleanup.
+        # This lock has `sticky=True`, so releasing it normally needs no round trip to the server. A plain
+        # `release()` is therefore fast enough.
         with contextlib.suppress(HoldfastError):
             await resolve(lease.release())  # type: ignore[attr-defined]
 
@@ -70,18 +68,20 @@ class ForeignLease(Protocol):
         ...
 
     async def release(self) -> None:
-        """Release this lock, which belongs to a third-party library. Raises `LeaseLost` if the lock
+        """Release the third-party lock that this adapter wraps. Raises `LeaseLost` if the lock
         was lost while it was held.
         """
         ...
 
     async def undo(self) -> None:
-        """Release this lock, which belongs to a library other than holdfast, to clean up after an interrupted call."""
+        """Clean up after a failed or interrupted call, by releasing the third-party lock that this adapter wraps."""
         ...
 
 
 class PairedLease(NamedTuple):
-    """A lock of another library and a lease of holdfast, held together."""
+    """Two locks that an application holds together while it migrates to holdfast: its previous library's
+    lock, and a holdfast lock.
+    """
 
     session: Session
     old: ForeignLease
@@ -121,8 +121,8 @@ async def acquire(
             if not await old.acquire(left_s()):
                 return None
             lease = await resolve(new(left_s()))
-            # Both locks must be held together. The third-party lock `old` was acquired first and may have expired while
-            # we waited for the holdfast lock, so renew or reacquire it.
+            # An application that is migrating to holdfast needs both its old library's lock and the new one. The old
+            # lock may have expired while we waited for the new one, so renew or reacquire it.
             if lease is not None and (await old.renew() or await old.acquire(0)):
                 held.push(_key(spec), PairedLease(session, old, lease), block)
                 return lease
@@ -138,27 +138,29 @@ async def acquire(
         await _undo(session, old, lease)
         if lease is None:
             return None
-        # The third-party lock `old` expired while we waited for the holdfast lock. Another client may now
-        # hold `old` and be waiting for the holdfast lock. We have just released both locks to let that
-        # client go first. Now try again.
+        # The first of our two locks, `old`, expired while we waited for the second. We have released both, because
+        # another client may now hold the first and be waiting for the second. Start over.
 
 
 def last(session: Session, spec: LockSpec) -> PairedLease | None:
-    """Return the current thread's or task's latest acquisition of the lock ``spec`` that is paired
-    with another library's lock.
+    """Return the pair of locks that the current thread or task acquired last for ``spec``, or None if it holds none.
 
-    Return None if the thread or task holds no such pair.
+    An application that is migrating to holdfast takes locks in pairs: its previous library's lock, and
+    the holdfast lock ``spec``.
     """
     pair: PairedLease | None = session.held_leases.top(_key(spec))
     return pair
 
 
 def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
-    """Stop counting a pair of locks as held by the current thread or task, and return the pair without releasing it.
+    """Remove a pair of locks from the current thread's or task's list of held locks. Return the
+    pair without releasing it.
 
-    The pair consists of the holdfast lock ``spec`` and another library's lock. By default, the latest pair is removed.
-    When a ``with`` statement ends, pass its context manager as ``block`` to remove the pair that it acquired. Raises
-    `Misuse` if there is no such pair.
+    An application that is migrating to holdfast takes locks in pairs: its previous library's lock, and
+    the holdfast lock ``spec``.
+
+    By default, the latest pair is removed. When ``with x:`` exits, pass ``block=x`` to remove that statement's pair.
+    Raises `Misuse` if there is none.
     """
     try:
         pair: PairedLease = session.held_leases.pop(_key(spec), block)[0]
@@ -171,14 +173,13 @@ def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
 
 
 async def release(pair: PairedLease, release_new: Callable[[], Any], error: BaseException | None = None) -> None:
-    """Release both locks of ``pair``: a holdfast lock, and then another library's lock.
+    """Release the two locks that an application holds while it migrates to holdfast from another library.
 
-    ``release_new`` is the function that releases the holdfast lock. The other library's lock is released
-    even if that function fails.
+    First call ``release_new`` to release the holdfast lock. Then release the old library's
+    lock, even if that call failed.
 
-    A failure to release the other library's lock is normally raised. But it must not hide an earlier
-    exception, so it is added to that exception as a note. The earlier exception can come from ``release_new``,
-    or be passed in as ``error``.
+    ``error`` is an exception that the caller is already handling, if any. If the second release fails after an earlier
+    exception, the failure is added to that exception as a note instead of being raised.
     """
     try:
         await resolve(release_new())
@@ -207,10 +208,10 @@ async def _release_old(pair: PairedLease, error: BaseException | None) -> None:
 
 
 async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
-    """Roll back a failed attempt to acquire the two locks of a `Both`, even if the caller is interrupted.
+    """Roll back a failed attempt to acquire two locks together, even if the caller is interrupted.
 
-    `Both` lets an application hold two locks while it migrates to holdfast. ``old`` is the lock of the library that is
-    being replaced. ``lease`` is the holdfast lease, or None if none was acquired.
+    An application takes both locks while it migrates to holdfast. ``old`` is its previous library's lock. ``lease`` is
+    the holdfast lease, or None if none was acquired.
     """
     begun = False
 
@@ -228,8 +229,8 @@ async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
             await release_unused(lease)
     finally:
         try:
-            # Release the third-party lock in this thread if possible, because some libraries let only the holding
-            # thread release a lock. If this is interrupted, the loop below retries, possibly in another thread.
+            # Try the release in the current thread first, because some lock libraries let only the holding thread
+            # release a lock. A retry after an interrupt may run in another thread.
             await undo()
         except BaseException as error:
             interrupt, begun = error, False
@@ -245,11 +246,10 @@ async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
 
 
 def _handle_failed_undo(session: Session, old: ForeignLease, error: Exception) -> None:
-    """Log ``error``, the reason why another library's lock could not be released. Retry the release in the
-    background if that is safe.
+    """Log ``error``, a failure to release the third-party lock ``old``. Retry in the background if that is safe.
 
-    ``old`` is that lock, which the application is migrating away from. A retry is safe only if the lock's server checks
-    who holds the lock. Otherwise the retry could free the lock after someone else has acquired it.
+    A retry is safe only if the lock's server checks who is releasing the lock. Otherwise it could free a lock
+    that someone else now holds.
     """
     if old.marked:
         log.warning(

@@ -40,8 +40,8 @@ class StickyUse:
         # `over` is an empty string while the lock is being acquired or held. At other times it says why this
         # acquisition is inactive: "not begun", "released" or "given up".
         self.over = "not begun"
-        # Whether a background task has been asked to end this acquisition. That happens when an exception such as
-        # KeyboardInterrupt interrupts an acquire or a release.
+        # Whether a background task has been asked to release the lock, or to stop waiting for it. This is needed when
+        # KeyboardInterrupt or the like cuts `acquire()` or `release()` short.
         self.is_ending = False
         self.life: LeaseLife | None = None
         # If the lock's holder, a thread or task, ends without releasing it, a watcher is stored here. The watcher logs
@@ -97,33 +97,35 @@ class StickyUse:
 
 
 class KeptLease:
-    """The lease of a sticky lock, which the client keeps on the server between uses until
-    another client wants the lock.
+    """A lock's lease that the client keeps holding after the application has released the lock. This makes
+    the next acquisition faster.
+
+    Only locks with ``sticky=True`` do this. The client gives up the lease when another client wants the lock.
     """
 
-    # Only one of the client's threads or tasks uses the lease at a time. When that one releases the lock, the next one
-    # takes over the same lease.
+    # All threads and tasks of a client share one lease per sticky lock. They take turns: `user` holds the lock now, and
+    # the others wait in `queue`.
 
     __slots__ = ("_forget", "_session", "batch_s", "claim_state", "key", "queue", "user", "was_kept", "yield_at")
 
     def __init__(self, session: Session, key: str, forget: Callable[[KeptLease], None]) -> None:
-        """Set up the state of the sticky lock ``key``, with no lease yet. A sticky lock stays held on the server after
-        the application releases it.
+        """Start to track the lock ``key``, whose lease the client will reuse from one acquisition to
+        the next to save round trips.
 
-        ``forget`` is a callback that makes the client discard this object. It is called once there is no lease and no
-        thread or task uses the lock.
+        ``forget`` is a callback that discards this object. It is called once the client has no
+        lease and nobody uses the lock.
         """
         self._session = session
         self._forget = forget
         self.key = key
         self.batch_s = 0.0
-        # The lease that all acquisitions of this lock share. It is set as soon as we request the lease, so the server
-        # may not have granted it yet.
+        # This tracks the lock's lease, which the client reuses across acquisitions to save round trips. It is set when
+        # the lease is requested, before the server has granted it.
         self.claim_state: ClaimState | None = None
         self.user: StickyUse | None = None
         self.queue: deque[StickyUse] = deque()
-        # `yield_at` is the time at which this client must stop reusing the lease and let other clients have the lock.
-        # It is infinite until another client starts to wait.
+        # The client holds on to this lock between uses, but must give it up at the time `yield_at`. That time is
+        # infinite until another client starts to wait for the lock.
         self.yield_at = NEVER_S
         self.was_kept = False
 
@@ -135,21 +137,23 @@ class KeptLease:
         with self._session.mutex:
             self.claim_state, claim_state.observer = claim_state, self
         if claim_state.wanted:
-            # Other clients began to wait for the lock before we started to observe the lease. We missed that
-            # notification, so handle it now.
+            # Another client was already waiting for the lock before this object was registered as `observer`. Call the
+            # handler for that missed event now.
             self.on_wanted(claim_state)
 
     def drop(self) -> None:
-        """Forget the cached lease. Nothing is sent to the server: if the lease is still held,
-        the caller must release it.
+        """Forget the lease that this client was keeping for its next acquisition of the lock.
+
+        Nothing is sent to the server. If the lease is still held, the caller must release it.
         """
         self.claim_state, self.yield_at, self.was_kept = None, NEVER_S, False
 
     # The following methods implement `ClaimObserver`. The background loop that renews leases calls them.
 
     def on_wanted(self, claim_state: ClaimState) -> None:
-        """Handle the notification that another client is waiting for this lock: arrange to release the lease soon,
-        instead of keeping it for reuse.
+        """Arrange to give up this lock soon, because another client is waiting for it.
+
+        Until another client asks, this client holds on to the lock even while the application is not using it.
         """
         with self._session.mutex:
             if self.claim_state is claim_state:
@@ -161,10 +165,10 @@ class KeptLease:
             user.abandoned_watch.on_wanted(claim_state)
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Stop keeping the lease ``claim_state`` for reuse if it is time to let other clients have the lock.
+        """Return whether the caller should now release an idle lock on the server, so that other clients can have it.
 
-        Return True if the lease was given up. The caller should then release it on the server. Return False if a thread
-        or task is using the lease, or if this client's turn is not over. The turn ends at the time ``self.yield_at``.
+        The answer is False before the time ``self.yield_at``, and while a thread or task is using the lock. If it is
+        True, this object also forgets the lock's lease, ``claim_state``.
         """
         with self._session.mutex:
             claim_state.release_at = NEVER_S
@@ -178,29 +182,31 @@ class KeptLease:
             return True
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Forget the lease ``claim_state``, which has ended and so cannot be reused. The next thread or task that wants
-        the lock must get a new lease from the server.
+        """Handle the end of a lock's lease, which ``claim_state`` tracks.
+
+        The client was keeping that lease to speed up later acquisitions. The next one must now get a
+        new lease from the server.
         """
         with self._session.mutex:
             if self.claim_state is claim_state:
                 self._pass_on(None)
 
-    # The following methods are called by the threads or tasks that use this lock. They hold it one after
-    # another, reusing the same lease.
+    # The methods below let the threads or tasks of one client take turns with a lock, without releasing
+    # it on the server in between.
 
     def end_use(self, use: StickyUse) -> ClaimState | None:
-        """Record that a thread or task has released the lock. ``use`` is the object that tracked its acquisition.
+        """Record that a thread or task has finished with the lock. ``use`` represents its acquisition.
 
-        If possible, the client keeps holding the lease on the server for its next acquisition, and None is returned.
-        Otherwise the lease is returned, and the caller must release it on the server.
+        Normally the client stays the lock's holder on the server, to speed up the next acquisition, and None is
+        returned. Otherwise return the lease that the caller must release on the server.
         """
         with self._session.mutex:
             claim_state = use.claim_state
             if use.over:
                 return None
             if self.user is not use or claim_state.ended:
-                # The lease cannot be reused, because it has ended or this caller is no longer its user. The caller must
-                # do an ordinary release, which raises `LeaseLost` if the lease was lost.
+                # The lock's lease has ended, or this thread or task no longer holds the lock. Let the caller release
+                # the lease on the server, which raises `LeaseLost` if it was lost.
                 return claim_state
             now = self._session.runtime.now()
             if self.claim_state is not claim_state or now >= self.yield_at or claim_state.is_over(now):
@@ -209,8 +215,8 @@ class KeptLease:
             claim_state.hold_until = NEVER_S
             if claim_state.on_lost:
                 claim_state.on_lost = []
-            # `life` reports events to the monitoring hooks, and belongs to the acquisition that is ending. Clear it
-            # first, because the next line may give the lease to another thread or task.
+            # Stop reporting this lease's events to the current holder's monitoring object, `life`. Do that first,
+            # because the next line may pass the lease to another thread or task.
             claim_state.life = None
             self._pass_on(claim_state)
             use.over = "released"
@@ -221,16 +227,16 @@ class KeptLease:
         return None
 
     def cancel_use(self, use: StickyUse) -> ClaimState | None:
-        """Cancel ``use``, an attempt by one thread or task to acquire the lock.
+        """Cancel a thread's or task's attempt to acquire the lock. ``use`` represents that attempt.
 
-        If the attempt leaves a lease or a pending lock request on the server, return it: the caller must release
-        it. Otherwise return None.
+        Return the lease or pending lock request that the caller must now release on the
+        server, or None if there is none.
         """
         with self._session.mutex:
             if self.user is use:
                 claim_state = self.claim_state
-                # `use` is the acquisition that is being cancelled. It may have taken the lease out of
-                # `self.claim_state`, in order to renew or release it. In that case, only `use` still has the lease.
+                # `self.claim_state` is None while the lock's lease is being renewed or released. The lease must still
+                # be cleaned up, so get it from `use`, the attempt that we are cancelling.
                 unkept = getattr(use, "claim_state", None) if claim_state is None else None
                 if unkept is not None or (claim_state is not None and (claim_state.ended or not claim_state.admitted)):
                     self._pass_on(None)
@@ -243,10 +249,11 @@ class KeptLease:
             return None
 
     def _pass_on(self, claim_state: ClaimState | None) -> None:
-        """Pass the lock on to the next thread or task of this client that waits for it.
+        """Give the lock to the next waiting thread or task of this client. If none is waiting,
+        keep the lock for later use.
 
-        ``claim_state`` is the lease to pass on, or None if the next thread or task must get a new one from the server.
-        A lease that nobody waits for is kept for later.
+        ``claim_state`` is the lock's lease, which the next holder reuses. Pass None to make it get a
+        new lease from the server.
         """
         if claim_state is None:
             self.drop()
@@ -264,16 +271,17 @@ class KeptLease:
         elif self.yield_at < NEVER_S:
             self.schedule_release(claim_state)
         elif claim_state.renews and not self.was_kept:
-            # Nobody here needs the lock now, but we keep holding it until another client wants it. Some backends report
-            # waiting clients only in the reply to a renewal, so renew now.
+            # The lock is now idle, and this client will hold it only until another client wants it. Renew the lease now
+            # to find out whether one does: some backends say so only in the reply to a renewal.
             self.was_kept = True
             claim_state.due = min(claim_state.due, self._session.runtime.now())
             self._session.renewer.reschedule(claim_state)
 
     def schedule_release(self, claim_state: ClaimState) -> None:
-        """Schedule a background release of ``claim_state``, a lease that this client has kept holding for reuse.
+        """Schedule an idle lock to be released in the background, so that other clients can have it.
 
-        The release is due at the time ``self.yield_at``. It is skipped if a thread or task is using the lease then.
+        ``claim_state`` is the lock's lease. The release is due at the time ``self.yield_at``, and is skipped if a
+        thread or task is using the lock then.
         """
         claim_state.release_at = self.yield_at
         self._session.renewer.reschedule(claim_state)

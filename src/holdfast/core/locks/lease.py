@@ -22,8 +22,8 @@ LeaseState = Literal["HELD", "UNSURE", "LOST", "RELEASED"]
 
 def new_claim_state(session: Session, spec: LockSpec) -> ClaimState:
     """Create the object that tracks one attempt to acquire a lock. Nothing is sent to the server yet."""
-    # The caller must wrap the result in a `Lease` before it sends the first request. Then, if KeyboardInterrupt aborts
-    # the call, the `Lease` is garbage-collected and releases the lock.
+    # Wrap the result in a `Lease` object before asking the server for the lock. If Ctrl-C then aborts `acquire()`,
+    # garbage collection of that object releases the lock, which would otherwise leak.
     return session.new_claim_state(spec.turnstile, spec.weight, spec.ttl_s, spec.renew, spec.max_hold_s, spec.payload)
 
 
@@ -70,13 +70,13 @@ async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
 
 
 def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[Any, bool]:
-    """Remove the record that the current thread or task holds the lock ``spec``, and return ``(lease, must_release)``.
+    """Remove the lock ``spec`` from the list of locks that the current thread or task holds.
 
-    By default, the latest acquisition is removed. At the end of ``with some_lock:``, pass ``block=some_lock`` to remove
-    what that statement acquired.
+    When ``with some_lock:`` exits, pass ``block=some_lock`` to remove that statement's entry. By default, the latest
+    entry is removed. Raises `Misuse` if there is none.
 
-    ``must_release`` is False if, for example, an outer acquisition of a reentrant lock still uses the lease. Raises
-    `Misuse` if there is no such acquisition.
+    Return ``(lease, must_release)``. ``must_release`` is False if the lease needs no release, for example because a
+    reentrant lock is still held.
     """
     try:
         return session.held_leases.pop(spec.key, block)
@@ -88,14 +88,10 @@ def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[An
 
 
 def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, in_block: bool) -> Strategy:
-    """Return how the current thread or task should wait for the lock ``spec``, for example by queueing or by polling.
+    """Choose how to wait for the lock ``spec``, for example by queueing or by polling.
 
-    This function also detects a deadlock, where the caller would wait for a lock that it already holds. The error
-    depends on the kind of call:
-
-    - ``acquire()`` with a timeout gets `AcquireTimeout` immediately.
-    - ``acquire()`` without a timeout gets `Misuse`.
-    - A ``with`` statement, which passes ``in_block=True``, always gets `Misuse`.
+    If the caller already holds the lock and waiting would deadlock, raise an error at once. It is `AcquireTimeout` for
+    ``acquire()`` with a timeout, and `Misuse` in all other cases, including ``with`` statements.
     """
     held = session.held_leases
     own = held.leases(spec.key)
@@ -103,8 +99,8 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
     if not own and not other_side:
         return spec.strategy
     check_timeout(timeout_s)
-    # This thread or task already holds the lock, so waiting for it would normally deadlock. But waiting is safe if the
-    # held lease will expire by itself.
+    # This thread or task already holds the lock, so waiting for it would normally deadlock. But a lease that is not
+    # renewed, or has a maximum hold time, will expire and so end the wait.
     if not in_block and any(lease._ends_by_itself for lease in [*own, *other_side]):  # pyright: ignore[reportPrivateUsage]
         return spec.strategy
     if other_side and spec.weight == 1:
@@ -132,8 +128,8 @@ class _ReadAgain:
     the writer would wait for each other.
     """
 
-    # The caller already holds the read lock, so a waiting writer is waiting for the caller. Queueing behind
-    # that writer would deadlock.
+    # Do not queue for this read-write lock. A writer in the queue would be waiting for the read lock that the caller
+    # already holds, so queueing behind it would deadlock.
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
         if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is not State.ADMITTED:
@@ -160,12 +156,12 @@ def claim_state_of(session: Session, lease: LeaseBase) -> ClaimState:
 
 
 def hand_out(lease: L) -> L:
-    """Return ``lease``, ready to be given to the application.
+    """Prepare ``lease`` to be given to the application, and return it.
 
-    Until now, garbage collection of the lease object would have released the lock, as a safeguard against an
-    interrupted ``acquire()``. This function turns that safeguard off.
+    During ``acquire()``, garbage collection of the lease object releases the lock, in case the call is interrupted.
+    This function turns that off, because the application need not keep the object.
     """
-    # `handle` is the weak reference whose callback would release the lock.
+    # Drop the weak reference `handle`, so that garbage collection of `lease` no longer releases the lock.
     lease._claim_state.handle = None  # pyright: ignore[reportPrivateUsage]
     return lease
 
@@ -186,8 +182,8 @@ class LeaseBase(OneInProcess):
 
     @property
     def name(self) -> str:
-        """The name of what this lease is for: a lock, a group that was joined, an election
-        that was won, or a partition.
+        """The name of the lock that this lease holds. A lease can also be for a group, an election or a partition of a
+        workload, and then has that name.
         """
         return self._claim_state.turnstile.name
 
@@ -309,8 +305,8 @@ async def detach(session: Session, claim_state: ClaimState) -> str:
     try:
         status = await session.renew_one(claim_state)
     except BaseException:
-        # The handover to another process has failed, so this process keeps the lease. Restore `inbox`, the address at
-        # which this process receives notifications about it. The next renewal sends that address to the server.
+        # The lease could not be transferred to another process, so this process keeps it. Put back our address for
+        # notifications, `inbox`. The next renewal sends it to the server.
         claim_state.claim = claim_state.claim._replace(inbox=inbox)
         if session.renewer.helper is not None:
             session.renewer.helper.add(claim_state)

@@ -76,10 +76,10 @@ def decorate_inside(decorator: Callable[..., Any], method: Any) -> Any:
 
 
 def call_namer(name: str, function: Callable[..., Any]) -> Callable[..., str] | None:
-    """Return a function that computes the name of a lock from the arguments of a call.
+    """Return a function that fills in the lock name template ``name`` from the arguments of a call to ``function``.
 
-    Each ``{argument}`` in ``name`` is replaced by the argument of that name. Returns None if ``name`` contains no
-    argument. Raises `Misuse` if the function has no such argument.
+    For example, ``invoice:{id}`` becomes ``invoice:7`` for a call with ``id=7``. Return None if the template has no
+    placeholders. Raises `Misuse` if a placeholder is not a parameter of ``function``.
     """
     try:
         fields = [field for _, field, _, _ in string.Formatter().parse(name) if field is not None]

@@ -40,13 +40,11 @@ class StickyLeases:
         self._kept: dict[str, KeptLease] = {}
 
     def reuse(self, use: StickyUse, spec: LockSpec) -> bool:
-        """Try to acquire the sticky lock ``spec`` without contacting the server, and return whether that succeeded.
+        """Try to acquire the lock ``spec`` without a round trip, by reusing the lease from this
+        client's previous acquisition.
 
-        When the application releases a sticky lock, the client still holds the lease on the server. This method reuses
-        that lease. It fails if the lease is missing, in use or close to expiry. It also fails if the client must now
-        let another client have the lock.
-
-        ``use`` is a new object that will track this acquisition.
+        Return True on success. Return False if that lease is gone, in use or about to expire, or if a waiting client is
+        due to get the lock. ``use`` is a blank record of the acquisition, which this method fills in.
         """
         with self.session.mutex:
             kept = self._kept.get(spec.key)
@@ -67,13 +65,12 @@ class StickyLeases:
         return True
 
     async def acquire(self, use: StickyUse, spec: LockSpec, timeout_s: float | None) -> None:
-        """Acquire the sticky lock ``spec``. First wait until no other thread or task of this client is using it.
+        """Acquire a lock, reusing the lease from this client's previous acquisition if it still has that lease.
 
-        When the application releases a sticky lock, the client still holds the lease on the server. This method reuses
-        that lease if it can, and otherwise gets a new one.
+        The caller first waits for the client's other threads or tasks to finish with the lock. ``spec`` gives the
+        lock's name and options. ``use`` is a blank record of the acquisition, which this method fills in.
 
-        The argument ``use`` is a new object that will track this acquisition. Raises `AcquireTimeout`,
-        `Unavailable` or `Misuse`.
+        Raises `AcquireTimeout`, `Unavailable` or `Misuse`.
         """
         check_timeout(timeout_s)
         deadline = NEVER_S if timeout_s is None else self.now() + timeout_s
@@ -90,11 +87,10 @@ class StickyLeases:
             raise
 
     async def try_acquire(self, use: StickyUse, spec: LockSpec) -> bool:
-        """Try to acquire a sticky lock without waiting, and return whether that succeeded.
+        """Try to acquire a lock without waiting, and return whether that succeeded.
 
-        A sticky lock stays held on the server after the application releases it. If this client still holds
-        such a lease, it is reused. ``spec`` gives the lock's name and options. ``use`` is a new object that
-        will track this acquisition.
+        If this client still has the lease from its previous acquisition, that lease is reused. ``spec`` gives the
+        lock's name and options. ``use`` is a blank record of the acquisition, which this method fills in.
         """
         use.life = self.session.new_life()
         try:
@@ -124,9 +120,10 @@ class StickyLeases:
             return False
 
     async def _wait(self, use: StickyUse, spec: LockSpec, deadline: float) -> None:
-        """Wait for the caller's turn, behind the other threads or tasks in this client that want the lock ``spec``.
+        """Wait for a lock behind the other threads or tasks of this client that asked for it first.
 
-        ``use`` marks the caller's place in that line. Raises `AcquireTimeout` if ``deadline`` passes first.
+        ``use`` is the caller's entry in the waiting queue, and ``spec`` describes the lock. Raises `AcquireTimeout` if
+        ``deadline`` passes first.
         """
         self._report(use, spec, "waiting")
         while not self._is_user(use):
@@ -136,8 +133,8 @@ class StickyLeases:
                 )
 
     def _is_user(self, use: StickyUse) -> bool:
-        # A thread that passes the lock to us wakes us first, and only then sets `user` to us. It holds the mutex for
-        # both steps. Take the mutex too, or we could wake up and still see the old `user`.
+        # `user` says which thread or task holds the lock. The previous holder wakes the next one just before it updates
+        # `user`. Taking the mutex makes us wait for that update.
         with self.session.mutex:
             return use.kept_lease.user is use
 
@@ -172,14 +169,14 @@ class StickyLeases:
 
     async def _new_claim_state(self, use: StickyUse, spec: LockSpec, deadline: float) -> ClaimState:
         if not self.session.listening:
-            # After a release, the client keeps this lock for reuse until another client asks for it. It learns of such
-            # a request from a notification, so start listening for notifications.
+            # This client will stay the lock's holder between uses, until another client wants the lock. Start listening
+            # for the server's notifications, to learn when that happens.
             await self.session.listen(deadline)
         claim_state = leases.new_claim_state(self.session, spec)
         use.claim_state, claim_state.life = claim_state, use.life
         use.kept_lease.batch_s = spec.batch_s or 0.0
-        # Store the lock request before sending it, so that the lock can still be released if the caller is
-        # interrupted, for example by Ctrl-C.
+        # Save `claim_state`, which tracks our lock request, in `kept_lease` before the request is sent. If Ctrl-C then
+        # interrupts us, the cleanup can find the request and release the lock.
         use.kept_lease.keep(claim_state)
         with self.session.mutex:
             if len(self._kept) > MOST_KEPT:
@@ -209,11 +206,10 @@ def _lasts(claim_state: ClaimState, now: float) -> bool:
 
 
 class StickyBase(LeaseBase):
-    """One acquisition of a sticky lock, as the application sees it. This is the base class of the objects that
-    ``acquire()`` returns for such locks.
+    """The base class of the objects that ``acquire()`` returns for a lock with ``sticky=True``.
 
-    Releasing the object ends only this acquisition. The client keeps holding the lock on the
-    server, ready for the next one.
+    Releasing such an object frees the lock for the client's other threads or tasks. On the server, the client stays the
+    lock's holder, which makes its next acquisition faster.
     """
 
     # This base class does no I/O. Subclasses add the methods that talk to the server.
@@ -227,9 +223,9 @@ class StickyBase(LeaseBase):
 
     @property
     def token(self) -> int:
-        """Raise `Misuse`, because a lock with ``sticky=True`` offers no fencing token.
+        """Always raise `Misuse`: this kind of lock has no usable fencing token.
 
-        Such a lock reuses one lease for many acquisitions, so a token could not tell them apart.
+        A lock with ``sticky=True`` reuses one lease for many acquisitions, so they would all have the same token.
         """
         raise Misuse(
             "a lock with sticky=True reuses the same token for many acquisitions, so the token cannot "
@@ -259,8 +255,8 @@ class StickyBase(LeaseBase):
             return
         use.is_ending = True
         if not hasattr(use, "claim_state"):
-            # The caller never got the lock, but may still be queued for it, for example after Ctrl-C. Remove it from
-            # the queue in the background.
+            # The caller never got the lock, but its request may still be queued, for example after Ctrl-C. `orphan` has
+            # that request cancelled in the background.
             orphan(None, functools.partial(use.kept_lease.cancel_use, use))
         elif not use.claim_state.ended:
             orphan(use.claim_state, functools.partial(use.kept_lease.end_use, use))

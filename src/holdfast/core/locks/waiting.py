@@ -63,17 +63,17 @@ class Queue:
             # If the client was not yet listening for notifications when it joined the queue, it may have missed "lock
             # granted". Ask the server for the current status.
             status = await session.renew_one(claim_state, deadline)
-        # `trusts` says whether to believe a "lock granted" notification without asking the server. Do not believe it if
-        # one of our requests got no reply and was resent. We may then have joined the queue twice under the same id.
-        # The notification could be for an earlier entry that has since expired.
+        # `trusts` says whether to believe a "lock granted" notification without asking the server. We do
+        # not if a request got no reply and was resent. The notification could then be for the first
+        # copy, which may have expired.
         trusts = not claim_state.unknown
         while status.state is not State.ADMITTED:
             if status.state is not State.WAITING:
                 # This client is no longer in the lock's queue, so join it again. Either its entry expired during a long
                 # pause, or the server lost its data.
                 status = await session.enter(claim_state, nowait=False, give_up_at=deadline)
-                # A "lock granted" notification for the old queue entry may still arrive. So from now on, confirm each
-                # notification with the server.
+                # We had lost our place in the lock's queue, and have just queued again. A late "lock granted"
+                # notification could be for the lost place, so stop trusting notifications.
                 trusts = False
                 continue
             signal = await session.runtime.wait_signal(claim_state.mailbox, deadline)
@@ -107,11 +107,12 @@ class _Pauses(Protocol):
 class Spin:
     """A way to wait for a lock: try again at once (a busy wait).
 
-    On an idle machine, this notices a free lock soonest.
+    On an idle machine, this notices a free lock soonest. But it is costly and unfair:
 
-    Each waiting client uses up to one core and sends thousands of commands a second, which delay the holder's
-    release. Passing the lock to another client costs tens of commands and 2 to 5 ms of processor time. Some clients
-    wait ten times as long as others.
+    - Each waiting client uses up to one core. It sends the server thousands of commands a second, which
+      delay the holder's release.
+    - Each change of holder costs tens of server commands and 2 to 5 ms of processor time.
+    - There is no queue, so some clients wait ten times as long as others.
     """
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:

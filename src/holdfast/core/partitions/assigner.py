@@ -43,9 +43,9 @@ run out if the holder dies.
 
 
 async def read(session: Session, group: Turnstile, timeout_s: float | None) -> Assignment:
-    """Fetch the current assignment of partitions to the processes in ``group`` from the engine.
+    """Read from the server which process in ``group`` should own each partition of their shared workload.
 
-    Raises `Misuse` if these processes use a different number of partitions than the caller.
+    Raises `Misuse` if those processes split the workload into a different number of partitions than the caller does.
     """
     requests: list[Any] = [session.engine.look(group), session.engine.read(group.address, [])]
     snapshot, cell = await session.call_many(requests, deadline(session.runtime, timeout_s))
@@ -54,8 +54,9 @@ async def read(session: Session, group: Turnstile, timeout_s: float | None) -> A
 
 
 async def members(session: Session, group: Turnstile, timeout_s: float | None) -> list[Participant]:
-    """Return the processes that currently share the partitions of ``group``, in the order in which they joined,
-    with their current weights.
+    """Return the processes in ``group``, which divide a workload among themselves, in the order in which they joined.
+
+    Each comes with its current weight, the relative size of its share of the work.
     """
     requests: list[Any] = [session.engine.look(group), session.engine.read(group.address, [])]
     snapshot, cell = await session.call_many(requests, deadline(session.runtime, timeout_s))
@@ -64,7 +65,7 @@ async def members(session: Session, group: Turnstile, timeout_s: float | None) -
 
 
 async def owners(session: Session, group: Turnstile, timeout_s: float | None) -> dict[int, str]:
-    """Return a dict that maps each partition's number to the process that owns it now. Partitions
+    """Return which process now owns each partition of a shared workload, as a dict by partition number. Partitions
     without an owner are left out.
     """
     turnstiles = [partition_turnstile(group.name, partition) for partition in range(group.capacity)]
@@ -75,10 +76,12 @@ async def owners(session: Session, group: Turnstile, timeout_s: float | None) ->
 
 
 class Assigner(PartitionObserver):
-    """Assigns partitions to processes whenever one of them joins or leaves."""
+    """Divides a workload's partitions among a group of processes. It divides them anew whenever a process
+    joins or leaves the group.
+    """
 
-    # Every process that shares the partitions runs an `Assigner`. After a change, the oldest process acts first. Each
-    # younger one waits a little longer, and acts only if the partitions have still not been reassigned.
+    # Every process in the group runs an `Assigner`. When a process joins or leaves, the oldest one redistributes the
+    # work. The younger ones wait longer, and step in only if that has not happened.
 
     def __init__(self, session: Session, group: Turnstile, ttl_s: float, mailbox: Mailbox) -> None:
         super().__init__(session, group, mailbox)
@@ -86,10 +89,10 @@ class Assigner(PartitionObserver):
         self._ttl_s = ttl_s if engine.ttl_s is not None else max(engine.min_ttl_s, min(ttl_s, LOCK_TTL_S))
 
     def act_at(self) -> float:
-        """Return the time at which this process next has work to do on the assignment of partitions.
+        """Return the time at which this process should next redistribute a shared workload, or check that moved work
+        has reached its new owners.
 
-        That work is either to reassign the partitions, or to check that moved partitions have reached their new owners.
-        Call `act` at that time. Another process may have done the work by then.
+        The caller should call the method `act` at that time. Another process may have done the job by then.
         """
         return min(self._make_at(), self.transfers.check_at if self._outdated_since == NEVER_S else NEVER_S)
 
@@ -99,25 +102,26 @@ class Assigner(PartitionObserver):
     def _due_at(self) -> float:
         if self._outdated_since < NEVER_S:
             if self._has_no_live_owner:
-                # No live process owns any partition, so no work is being done. Assign the partitions now, without the
-                # usual wait for more processes to join.
+                # None of the workload is assigned to a live process, so no work is being done. Return a time in the
+                # past, to have it assigned at once instead of waiting for more processes to join.
                 return self._outdated_since
             return max(self._outdated_since, min(self._quiet_at, self._outdated_since + QUIET_MOST_S))
         if self._epoch != self.known.epoch:
-            # Partitions stay reserved for a while after their owner leaves. This process cannot tell when such a
-            # reservation ends, because it has read only its own part of the latest assignment. So schedule nothing.
+            # Our copy of the table of who owns which part of the workload is outdated. So we cannot tell when an absent
+            # worker's part must go to others. Set no time for that.
             return NEVER_S
         return min((self._away_since[worker.name] + worker.grace_s for worker in self.known.away()), default=NEVER_S)
 
     async def act(self) -> None:
-        """Do the work that is due: reassign the partitions to the current members, or check whether moved partitions
-        have reached their new owners.
+        """Redistribute a shared workload among the running processes, if it is time for that.
+
+        Otherwise, if a check is due, check that work that was moved earlier has reached its new owners.
         """
         now = self._session.runtime.now()
         if self._make_at() <= now:
             if not self._is_fresh:
-                # The cached member list may be outdated. Refresh it before taking the lock below, so that the
-                # lock is held only briefly.
+                # Redistributing the work needs an up-to-date list of processes. Fetch it now, before locking, so that
+                # the lock is held only briefly.
                 self._list_at = 0.0
                 await self.look()
                 if self._make_at() > self._session.runtime.now():
@@ -130,20 +134,21 @@ class Assigner(PartitionObserver):
             await self.transfers.check()
 
     async def change(self, change: Callable[[Assignment], Assignment], why: str) -> None:
-        """Take the lock that protects the stored assignment of partitions to processes, and update that assignment.
+        """Update the server's table of which process should own each partition of a shared workload. The
+        update is made under a lock.
 
-        ``change`` receives the current assignment and returns the new one. ``why`` is the reason to record in the
-        history of assignments.
+        ``change`` takes the current table and returns the new one. ``why`` is a reason to
+        record in the table's history.
         """
         claim_state = self._session.new_claim_state(self._lock, 1, self._ttl_s)
         await leases.acquire(self._session, claim_state, Queue(), None)
         await self._assign(claim_state, change, why)
 
     async def store_loads(self, loads: Mapping[int, float | None]) -> None:
-        """Save ``loads``, which says how much work each partition causes, on the server.
+        """Save on the server how busy each partition of a shared workload is. ``loads`` maps
+        partition numbers to those figures.
 
-        The loads are stored in the same record as the partitions' owners. The owners, the record's version number
-        (``epoch``) and its history do not change.
+        This moves no partition to another process, and does not count as a new version of the assignment.
         """
         session = self._session
         claim_state = session.new_claim_state(self._lock, 1, self._ttl_s)
@@ -188,11 +193,10 @@ class Assigner(PartitionObserver):
                 await session.release(claim_state)
 
     async def _write(self, opening: cells.CellOpening, assignment: Assignment) -> bool:
-        """Save ``assignment``, which says which process owns each partition, on the server.
+        """Save ``assignment``, the table of which process should own each partition of a workload, on the server.
 
-        ``opening`` is a handle that grants write access to the stored assignment. In a large group, also save a
-        separate list of partitions for each process, so that each can read just its own. Return whether those
-        separate lists were saved.
+        ``opening`` is a handle that permits the write. In a large group, each process also gets its own extract of the
+        table, which is cheaper to read. Return whether such extracts were saved.
         """
         has_shares = sum(bool(worker.id) for worker in assignment.workers) > intervals.WATCHERS
         changes = stored_shares.written(assignment, opening.version + 1) if has_shares else []
@@ -200,8 +204,10 @@ class Assigner(PartitionObserver):
         return has_shares
 
     def _warn_of_ownerless(self, before: Assignment, after: Assignment) -> None:
-        """Log a warning about partitions that have an owner in ``before`` but none in ``after``, because every process
-        in the group has declined them.
+        """Log a warning if partitions of a shared workload have lost their owner between the
+        assignments ``before`` and ``after``.
+
+        That happens when every process refuses to work on them.
         """
         lost = [
             str(partition)
@@ -218,7 +224,7 @@ class Assigner(PartitionObserver):
             )
 
     def _is_due(self) -> bool:
-        """Return whether it is time to recompute which process should own each partition."""
+        """Return whether it is time to redistribute the shared workload among the processes."""
         return self._outdated_since < NEVER_S or self._due_at() <= self._session.runtime.now()
 
     def _next(self, why: str) -> Assignment:
@@ -257,13 +263,13 @@ class Assigner(PartitionObserver):
 
 
 async def rebalance(session: Session, turnstile: Turnstile, ttl_s: float) -> Assignment:
-    """Redistribute a workload's partitions among the processes that are running now, and return the new assignment.
+    """Redistribute a shared workload among the processes that are running now, and return the new assignment.
 
-    Normally, a process that has left can have its partitions reserved while it restarts. A process can also refuse
-    certain partitions. This function cancels all such reservations and refusals.
+    Work that was reserved for a restarting process goes to others. A process may also get work
+    that it had refused earlier.
 
-    ``turnstile`` identifies the group of processes. The change is made under a lock, and
-    ``ttl_s`` limits that lock's TTL.
+    ``turnstile`` identifies the group of processes. The function takes a lock, and ``ttl_s`` is an upper
+    limit for that lock's TTL.
     """
 
     def reset(known: Assignment) -> Assignment:
@@ -281,15 +287,14 @@ async def prefer(
     change: Callable[[Preference], Preference],
     why: str,
 ) -> Assignment:
-    """Update one process's `Preference`, reassign the workload's partitions accordingly, and return the new assignment.
+    """Change how much of a shared workload one process wants, or which parts it refuses. Redistribute the work to
+    match, and return the new assignment.
 
-    A preference says how large a share the process wants, and which partitions it refuses.
-
-    - ``turnstile`` identifies the group of processes that share the partitions.
-    - ``ttl_s`` is an upper limit for the TTL of the lock that this function takes to make the change.
-    - ``last`` is the process's last known preference. It is used if the server has none stored.
-    - ``change`` takes the old preference and returns the new one.
-    - ``why`` is the reason to record in the history of reassignments.
+    - ``turnstile`` identifies the group of processes that share the work.
+    - ``ttl_s`` is an upper limit for the TTL of the lock that guards the update.
+    - ``last`` is the process's last known `Preference`, used if the server has none.
+    - ``change`` takes the old `Preference` and returns the new one.
+    - ``why`` is a reason to record with the update.
     """
 
     def preferring(known: Assignment) -> Assignment:

@@ -67,18 +67,22 @@ class Assignment:
 
     @staticmethod
     def new(count: int) -> Assignment:
-        """Return an empty assignment: it has ``count`` partitions, and no process owns any of them yet."""
+        """Return the initial state of a workload that is split into ``count`` partitions: no
+        process owns any of them yet.
+        """
         return Assignment((NOBODY,) * count)
 
     def of(self, member_id: str) -> set[int]:
-        """Return the numbers of the partitions that this assignment gives to the process ``member_id``."""
+        """Return the share of the workload that is assigned to the process ``member_id``, as
+        a set of partition numbers.
+        """
         for index, worker in enumerate(self.workers):
             if worker.id == member_id:
                 return {partition for partition, place in enumerate(self.places) if place == index}
         return set()
 
     def by_name(self) -> dict[str, list[int]]:
-        """Return a dict that maps the name of each process to the partitions that it should own."""
+        """Return each process's share of the workload, as a dict from process name to partition numbers."""
         found: dict[str, list[int]] = {worker.name: [] for worker in self.workers}
         for partition, place in enumerate(self.places):
             if place != NOBODY:
@@ -86,20 +90,20 @@ class Assignment:
         return found
 
     def away(self) -> list[Worker]:
-        """Return the workers that are absent at the moment, but whose partitions are still reserved for them."""
+        """Return the workers that have left but may come back, for example after a restart. Their share of the workload
+        is reserved for them meanwhile.
+        """
         return [worker for worker in self.workers if not worker.id]
 
     def fits(self, present: Sequence[Worker]) -> bool:
-        """Return whether this assignment of partitions is up to date.
-
-        ``present`` lists the processes that are running now. The assignment is up to date if it was made
-        for exactly those processes.
+        """Return whether the workload was divided among exactly the processes listed in ``present``. If not, this
+        assignment is out of date.
         """
         return {worker for worker in self.workers if worker.id} == set(present)
 
     def moved(self, before: Assignment) -> list[int]:
-        """Return the partitions that have a new owner in this assignment, compared with the
-        earlier assignment ``before``.
+        """Compare two assignments of a workload's partitions to processes, ``before`` and this one. Return the
+        partitions that got a new owner.
         """
         names = [worker.name for worker in self.workers]
         former = [worker.name for worker in before.workers]
@@ -110,8 +114,8 @@ class Assignment:
         ]
 
     def preference(self, member_id: str) -> Preference:
-        """Return what the process ``member_id`` has asked for: the relative size of its share of the partitions, and
-        which partitions it refuses.
+        """Return the wishes of the process ``member_id``: how large a share of the workload it wants, and
+        which parts it does not want.
         """
         return self.stored_preference(member_id) or Preference(member_id)
 
@@ -122,16 +126,20 @@ class Assignment:
         return next((one for one in self.preferences if one.member == member_id), None)
 
     def preferring(self, preference: Preference) -> Assignment:
-        """Return a copy of this assignment of partitions, updated with one process's new ``preference``.
+        """Return a copy of this assignment of work to processes, with one process's `Preference`
+        replaced by ``preference``.
 
-        A preference says how many or which partitions a process wants. It replaces that process's earlier preference.
-        No partition changes its owner yet.
+        A preference says how much of the work a process wants, and which parts it refuses. No work is moved yet.
         """
         others = (one for one in self.preferences if one.member != preference.member)
         return replace(self, preferences=(*others, preference))
 
     def declined(self) -> dict[int, list[str]]:
-        """Return a dict that maps each declined partition to the names of the processes that have refused to own it."""
+        """Return which processes have refused which partitions of the workload, as a dict from
+        partition number to process names.
+
+        An application can refuse a partition that it is unable to process.
+        """
         names = {worker.id: worker.called for worker in self.workers}
         found: dict[int, list[str]] = {}
         for one in self.preferences:
@@ -140,7 +148,9 @@ class Assignment:
         return found
 
     def load_of(self, partition: int) -> float | None:
-        """Return the load (amount of work) that was reported for a partition, or None if none was reported."""
+        """Return how busy one partition of the workload is, as reported by the application, or
+        None if there is no report.
+        """
         return self.loads[partition] if self.loads else None
 
     def with_loads(self, reports: Mapping[int, float | None]) -> Assignment:
@@ -160,9 +170,11 @@ class Assignment:
         return bool(self.renewed(present, [worker.name for worker in self.away()]).moved(self))
 
     def renewed(self, present: Sequence[Worker], may_return: Sequence[str] = ()) -> Assignment:
-        """Redistribute the partitions among the ``present`` processes, and return the result as a new `Assignment`.
+        """Return the next version of this assignment, with the workload redistributed among
+        the processes in ``present``.
 
-        ``may_return`` names processes that have left but may come back. Their partitions stay reserved for them.
+        ``may_return`` names processes that have left but may come back. Their share of the
+        work stays reserved for them.
         """
         present_names = {worker.name for worker in present}
         waiting = [
@@ -196,8 +208,8 @@ class Assignment:
         return replace(self, history=tuple(history[-changes.KEPT :]))
 
     def dump(self) -> bytes:
-        """Serialize this assignment (which process should own which partition) to JSON bytes
-        for storage in the engine.
+        """Encode this table of which process should own each partition of a workload as JSON,
+        for storing on the server.
         """
         fields: dict[str, object] = {
             "layout": LAYOUT,
@@ -215,9 +227,9 @@ class Assignment:
     @staticmethod
     @functools.lru_cache(maxsize=8)
     def load(data: bytes) -> Assignment:
-        """Decode a stored `Assignment`, which says which process should own each partition.
+        """Decode an `Assignment`, the table of how a workload is divided among processes, from its stored JSON.
 
-        Raises `Misuse` if it was stored by an incompatible version of holdfast.
+        Raises `Misuse` if an incompatible version of holdfast stored it.
         """
         fields = json.loads(data)
         if fields["layout"] != LAYOUT:
@@ -227,8 +239,8 @@ class Assignment:
             Preference(member, weight, tuple(declined)) for member, weight, declined in fields.get("preferences", ())
         )
         history = tuple(changes.load(fields["history"]))
-        # The loads are stored as 32-bit floats, which are exact to six digits. Round them to six digits, so that 0.1 is
-        # not read back as 0.10000000149.
+        # Each load says how busy one partition of the workload is, and is stored as a 32-bit float. Round to six
+        # digits, so that 0.1 is not read back as 0.10000000149.
         loads = tuple(
             None if one == UNREPORTED else float(f"{one:.6g}") for one in _unpacked("f", fields.get("loads", ""))
         )

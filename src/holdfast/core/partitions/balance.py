@@ -67,9 +67,10 @@ def balance(
 
 
 def counted(loads: Sequence[float | None]) -> list[float]:
-    """Return the reported ``loads`` of the partitions, adjusted for use by the load balancer.
+    """Return how much work to count for each partition of a workload when balancing it across workers.
 
-    A missing load (None) is replaced by the average. A very small load is raised to a minimum.
+    ``loads`` has the figures that the application reported. A missing figure (None) counts as the average. Even an idle
+    partition counts as a small fraction of the average.
     """
     reported = [load for load in loads if load is not None]
     average = sum(reported) / len(reported)
@@ -77,10 +78,9 @@ def counted(loads: Sequence[float | None]) -> list[float]:
 
 
 class _Fleet:
-    """The working state of the load balancer: which live worker has which partitions, and how busy each worker is.
+    """A set of live workers, with methods that even out their load by moving partitions of a workload between them.
 
-    The constructor takes ``places``, a list with the owner of each partition. Moving a partition
-    updates that list in place.
+    The constructor's argument ``places`` lists the owner of each partition. Each move updates that list in place.
     """
 
     def __init__(
@@ -90,20 +90,21 @@ class _Fleet:
         self._zones = [worker.zone for worker in workers]
         self._weights = {number: worker.weight for number, worker in enumerate(workers) if worker.id}
         self._most_weight = max(self._weights.values(), default=1)
-        # Maps each worker to its partitions, as (load, partition) pairs with the lightest first.
+        # Maps each worker to its share of the workload: a list of (amount of work, partition
+        # number) pairs, smallest first.
         self._owned: dict[int, list[tuple[float, int]]] = {number: [] for number in self._weights}
         for size, partition in sorted(zip(sizes, range(len(sizes)), strict=True)):
             if places[partition] in self._owned:
                 self._owned[places[partition]].append((size, partition))
-        # A worker's level says how busy it is: its total load divided by its weight.
+        # `_levels` says how busy each worker is: its total amount of work, divided by its relative capacity (weight).
         self._levels = {n: sum(size for size, _ in owned) / self._weights[n] for n, owned in self._owned.items()}
         self._ranking = sorted((level, number) for number, level in self._levels.items())
 
     def place(self, partitions: Sequence[int], former_zones: Sequence[str]) -> None:
-        """Assign each of the unowned ``partitions`` to the least busy worker.
+        """Give each of ``partitions``, the pieces of a workload that have no owner, to the least busy worker.
 
-        A worker in the zone where the partition was before (see ``former_zones``) is preferred, if the
-        partition would not overload it.
+        ``former_zones`` gives each piece's previous availability zone. A worker in that zone is preferred, as long as
+        it stays close to the average load.
         """
         if not self._weights:
             return
@@ -124,7 +125,7 @@ class _Fleet:
                 self._move(partition, heir)
 
     def is_uneven(self) -> bool:
-        """Return whether a worker is so much busier than another that partitions should move."""
+        """Return whether some worker is so much busier than another that it should pass on part of its work."""
         return any(self._best_move(giver, UNEVEN) for giver in self._weights)
 
     def even_out(self) -> None:
@@ -132,8 +133,8 @@ class _Fleet:
         load noticeably more even.
         """
         has_moved = True
-        # Repeat until a whole pass moves nothing, because one move can make another worthwhile for a
-        # worker that was already checked.
+        # Each pass moves work from busy workers to less busy ones. A move changes both workers' loads, which can allow
+        # further moves. So repeat until a pass moves nothing.
         while has_moved:
             has_moved = False
             done: set[int] = set()
@@ -146,23 +147,22 @@ class _Fleet:
                     done.add(giver)
 
     def _best_move(self, giver: int, margin: float) -> tuple[int, int] | None:
-        """Choose a partition to move from the worker ``giver`` to the least busy worker that can take it.
+        """Choose a partition of the workload to move from the worker ``giver`` to a less busy worker.
 
-        Return ``(partition, receiving worker)``, or None if no move helps enough. A move helps enough if the
-        receiver's load stays below the giver's present load divided by ``margin``. Loads are measured
-        relative to each worker's weight.
+        Return ``(partition, receiving worker)``, or None if no move helps enough. ``margin`` sets what is enough. For
+        example, with 2 the receiver must end up less than half as busy as ``giver`` is now.
         """
         owned, level, weight = self._owned[giver], self._levels[giver], self._weights[giver]
         limit = level / margin
         if owned and owned[-1][0] / weight * min(margin, NEARLY_ALONE) >= level:
-            # This worker's largest partition causes nearly all of its load. Consider moving only that one, since moving
-            # the smaller ones would hardly help.
+            # Nearly all of this worker's load comes from its largest piece of work. Consider moving only that piece to
+            # another worker, since moving the small ones would hardly help.
             owned = owned[-1:]
         for taker_level, taker in self._ranking:
             if not owned or owned[0][0] >= (limit - taker_level) * self._most_weight:
                 break
             room = (limit - taker_level) * self._weights[taker]
-            # `ideal` is the amount of load to move so that both workers end up with the same load per unit of weight.
+            # `ideal` is how much work would have to move from `giver` to `taker` to leave the two workers equally busy.
             ideal = (level - taker_level) / (1 / weight + 1 / self._weights[taker])
             middle, end = bisect_left(owned, (min(ideal, room),)), bisect_left(owned, (room,))
             options: list[tuple[float, int]] = []

@@ -35,9 +35,10 @@ Otherwise callbacks that never return would block all others.
 
 
 class PartitionEvent(NamedTuple, Generic[L]):
-    """An event that says that this process has gained a partition (ASSIGNED) or must stop working on it (REVOKED).
+    """An event that tells a process to start (ASSIGNED) or stop (REVOKED) working on one
+    partition of a shared workload.
 
-    A partition is revoked either because it moves to another process, or because its lease was lost.
+    A partition is revoked when it moves to another process, or when its lease is lost.
     """
 
     kind: Literal["ASSIGNED", "REVOKED"]
@@ -51,19 +52,21 @@ class HeldPartition(Generic[L]):
     it over, working on it, or giving it up.
     """
 
-    # `phase` starts as "assigning", while the application is being told about its new partition. It then becomes
-    # "owned", and finally "leaving" when the partition must be given up.
-
     partition: int
     claim_state: ClaimState
     lease: L
+    # `phase` is "assigning" while the application is being told to start on this partition of the workload.
+    # It then becomes "owned", and finally "leaving" when the application is told to stop.
     phase: Literal["assigning", "owned", "leaving"] = "owned"
-    # At this time the partition goes to its next owner, even if the application has not finished with it.
+    # The deadline for giving up this partition of the workload. It then goes to its next owner, even if the
+    # application is still working on it.
     release_by: float = NEVER_S
 
 
 class PartitionCallbacks(Generic[L]):
-    """Reports gained and lost partitions to the user, by callbacks or as a stream of events."""
+    """Tells the application when its process gains or loses a partition of a shared workload. The application gets
+    either callbacks or a stream of events.
+    """
 
     def __init__(
         self,
@@ -79,8 +82,8 @@ class PartitionCallbacks(Generic[L]):
         self._on_revoked = on_revoked
         self._wake = wake
         self._waiting: deque[HeldPartition[L]] = deque()
-        # Maps partitions to the start times of their running callbacks. At most `MAX_RUNNING` callbacks are listed, and
-        # further ones must wait. After `SLOW_S` seconds a callback is removed from this dict, but it keeps running.
+        # The start time of each running `on_assigned` or `on_revoked` callback. At most `MAX_RUNNING` may run at once,
+        # not counting those that have already run for `SLOW_S` seconds.
         self._running: dict[HeldPartition[L], float] = {}
         self._finished: deque[HeldPartition[L]] = deque()
         self._stream: deque[tuple[HeldPartition[L], PartitionEvent[L]]] | None = None
@@ -91,10 +94,10 @@ class PartitionCallbacks(Generic[L]):
         self._closed = False
 
     def notify(self, held: HeldPartition[L]) -> None:
-        """Tell the application that this process has gained a partition or must give it up.
+        """Tell the application to start or stop working on a partition of the shared workload.
 
-        ``held`` describes the partition, and ``held.phase`` says which of the two applies. The application receives
-        either a callback or an event, depending on how it subscribed.
+        ``held`` describes the partition, and ``held.phase`` says whether to start or stop. The application gets either
+        a callback or an event, depending on how it subscribed.
         """
         if self._stream is not None:
             kind: Literal["ASSIGNED", "REVOKED"] = "REVOKED" if held.phase == "leaving" else "ASSIGNED"
@@ -107,11 +110,13 @@ class PartitionCallbacks(Generic[L]):
             self._start_callbacks()
 
     def take_finished(self) -> list[HeldPartition[L]]:
-        """Return the partitions for which the application has finished handling an "assigned" or "revoked" event. Each
-        event is reported only once.
+        """Return the partitions of the workload that the application has finished taking over or
+        giving up since the last call.
+
+        The application has finished when its callback returns, or when it asks its event stream for the next event.
         """
-        # An event counts as handled once its callback has returned. If the application iterates over the events
-        # instead, an event counts as handled when the application asks for the next one.
+        # If the application called `leave()` inside its own loop over `events()`, that loop is now blocked. Count its
+        # remaining events as handled, so that `leave()` does not wait for them.
         if self._reader_left and self._stream is not None:
             while self._stream:
                 self._finished.append(self._stream.popleft()[0])
@@ -182,10 +187,10 @@ class PartitionCallbacks(Generic[L]):
     # The following methods serve users who iterate over `events()` instead of passing callbacks.
 
     def start_stream(self) -> bool:
-        """Start the stream of events that tells the application when this process gains or loses a partition.
+        """Start to queue an event whenever this process gains or loses a partition of the shared workload.
 
-        Return True, or False if the stream was already started. Raises `Misuse` if the application has registered
-        callbacks for these events instead.
+        Return True the first time, and False after that. An application must choose between events and callbacks, so
+        this raises `Misuse` if it has registered callbacks.
         """
         if self._on_assigned is not None or self._on_revoked is not None:
             raise Misuse("join(on_assigned=…, on_revoked=…) and events() cannot be used together; choose one of them")
@@ -195,10 +200,10 @@ class PartitionCallbacks(Generic[L]):
         return began
 
     async def read(self, until: float) -> PartitionEvent[L] | None:
-        """Wait until this process gains or loses a partition, and return that event.
+        """Wait until this process gains or loses a partition of the shared workload, and return that event.
 
-        Return None if the event stream has been closed, or if the deadline ``until`` passes. Each call also confirms
-        that the caller has finished handling the previous event.
+        Return None if the event stream is closed, or if the deadline ``until`` passes. Calling this method marks the
+        previous event as handled.
         """
         assert self._stream is not None
         self._reader = self._runtime.local_values()

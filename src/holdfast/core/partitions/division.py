@@ -35,8 +35,8 @@ def share_out(
     A partition that every live worker refuses gets no owner.
     """
     places = _divide(current, former_zones, workers, refusals or {})
-    # When workers refuse certain partitions, running `_divide` on its own result can move more partitions. The next
-    # rebalancing would then make those moves for no reason. So repeat the division now, until the result is stable.
+    # If some workers refuse parts of the workload, `_divide` may not reach a stable result in one pass. Repeat it until
+    # nothing changes. Otherwise the next rebalancing would move work for no reason.
     for _ in range(MOST_REPEATS if refusals else 0):
         before, places = places, _divide(places, former_zones, workers, refusals or {})
         if places == before:
@@ -59,8 +59,8 @@ def _divide(
         if place != NOBODY and free[place]:
             free[place] -= 1
         elif partition not in refused_by_all:
-            # Mark this partition for reassignment. This is skipped if every live worker has declined the partition: it
-            # then stays unowned, or with an owner that is temporarily absent.
+            # This partition of the workload needs a new owner. The `elif` skips partitions that no live
+            # worker is willing to take.
             places[partition] = NOBODY
             moving.append(partition)
     for partition in [partition for partition in moving if partition in refusals]:
@@ -85,16 +85,16 @@ def _divide(
 def _place_refused(
     partition: int, places: list[int], free: list[int], present: Sequence[int], refusals: Refusals
 ) -> None:
-    """Find an owner for ``partition``, which some processes refuse to take. Of the others, prefer the one that
-    is furthest below its share.
+    """Find an owner for a ``partition`` of the workload that some processes are unwilling to take. Prefer the willing
+    process that has the most room.
 
-    ``places`` gives the owner of each partition. ``free`` says how many more partitions each process should get. Both
-    lists are updated in place.
-
-    ``present`` lists the live processes. ``refusals`` maps a partition to the processes that refuse it.
+    - ``places`` gives the owner of each partition, and is updated in place.
+    - ``free`` says how many more partitions each process has room for, and is updated in place.
+    - ``present`` lists the live processes.
+    - ``refusals`` maps a partition to the processes that will not take it.
     """
-    # Give the partition to a process that does not refuse it, even if that process already has enough partitions. To
-    # make up for the excess, try to move some other partition to a process that has too few.
+    # Only some processes are willing to take this partition of the workload, and they may all have their full share. If
+    # so, one takes it anyway, and tries to pass another partition to a process with room.
     able = [number for number in present if number not in refusals[partition]]
     heir = max(able, key=free.__getitem__)
     places[partition] = heir
@@ -112,10 +112,10 @@ def _place_refused(
 
 
 def _shares(total: int, owned: Sequence[int], workers: Sequence[Worker]) -> list[int]:
-    """Divide ``total`` partitions among ``workers`` in proportion to their weights, and
-    return how many each should own.
+    """Return how many of a workload's ``total`` partitions each of ``workers`` should own, in proportion to its weight.
 
-    ``owned`` says how many each worker owns now. A worker that is temporarily absent gets no additional ones.
+    ``owned`` says how many each owns now. A worker that is away, for example while it
+    restarts, gets no additional ones.
     """
     shares = [0] * len(workers)
     sharing = list(range(len(workers)))
@@ -126,7 +126,8 @@ def _shares(total: int, owned: Sequence[int], workers: Sequence[Worker]) -> list
         if not full or len(full) == len(sharing):
             break
         for n in full:
-            # A worker that has temporarily left the group keeps its partitions, but gets no additional ones.
+            # Worker `n` is away, for example while it restarts. Its part of the workload stays reserved
+            # for it, but must not grow.
             shares[n] = owned[n]
             sharing.remove(n)
     for n in sharing:

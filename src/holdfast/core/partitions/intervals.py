@@ -79,12 +79,12 @@ One process waits at least ``REPORT_S`` seconds between two saves. All processes
 
 
 def act_delay_s(rank: int) -> float:
-    """Return how many seconds a process should wait, after the membership of its group has changed, before
-    it reassigns the partitions.
+    """Return how many seconds a process should wait before it redistributes a shared workload, after another
+    process has joined or left.
 
-    ``rank`` is its position in the order of joining. Processes that joined earlier wait less, so they get to act first.
+    ``rank`` is 0 for the oldest process, 1 for the next, and so on. Older processes wait less, so they act first.
     """
-    # The oldest process in the group has rank 0, and does not wait.
+    # The process that joined first has rank 0, so its delay is 0.
     return RANK_S * min(rank, RANKS) + JUNIOR_S * max(0, rank - RANKS)
 
 

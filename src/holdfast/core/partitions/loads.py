@@ -37,13 +37,13 @@ until all of them have saved.
 
 
 class LoadReporter:
-    """A reporter that tells the server how much work each of this process's partitions causes.
+    """Collects the application's figures for how busy each partition of a shared workload is, and
+    regularly saves them on the server.
 
-    The application supplies the numbers, and the reporter saves them regularly. If some processes stay busier than
-    others, the reporter triggers a rebalancing.
+    If some processes stay busier than others, it has the work redistributed.
 
-    The reporter has no timer. The caller must call `check` at the time in the attribute ``due_at``. The reporter calls
-    the ``wake`` callback when it needs an earlier check.
+    It has no timer: call `check` at the time in ``due_at``. It invokes the callback ``wake``
+    to ask for an earlier call.
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, assigner: Assigner, wake: Callable[[], None]) -> None:
@@ -52,20 +52,20 @@ class LoadReporter:
         self._turnstile = turnstile
         self._assigner = assigner
         self._wake = wake
-        # Maps the lease on each of this process's partitions to (partition number, reported load).
+        # The application's latest report of how busy each partition of the workload is. The key is our lease on the
+        # partition, and the value is (partition number, load).
         self._reports: dict[ClaimState, tuple[int, float | None]] = {}
-        # These are the partition leases for which this process has already stored a load report on the server.
+        # The keys of `_reports` for which a report has already been saved on the server.
         self._stored: set[ClaimState] = set()
         self._uneven_checks = 0
 
     def report(self, partition: int, claim_state: ClaimState, load: float | None) -> None:
-        """Note how much work ``partition`` causes, to be saved on the server later.
+        """Note how busy one ``partition`` of the shared workload is, to be saved on the server later.
 
-        ``load`` is a number in a unit of the application's choice, or None to clear the last report. ``claim_state`` is
-        this process's lease on the partition.
+        ``load`` is a number in any unit that the application chooses, or None to clear the last figure. ``claim_state``
+        is this process's lease on the partition.
 
-        With the blocking API, this runs in the application's thread. A background thread may be saving
-        the reports at the same time.
+        The application's thread may call this method while a background thread is saving earlier figures.
         """
         if load is not None and not (isinstance(load, int | float) and 0 <= load <= MAX_LOAD):  # pyright: ignore[reportUnnecessaryIsInstance]
             raise Misuse(
@@ -73,7 +73,7 @@ class LoadReporter:
                 "clear the load that was reported earlier"
             )
         engine = self._session.engine.capabilities
-        most = engine.max_value_bytes * 3 // 4 // BYTES_PER_PARTITION  # leave a quarter for other data
+        most = engine.max_value_bytes * 3 // 4 // BYTES_PER_PARTITION  # loads may fill 3/4 of a stored value
         if self._turnstile.capacity > most:
             raise Unsupported(
                 f"cannot report a partition's load for balancing: the {engine.engine} engine can store the "
@@ -86,10 +86,10 @@ class LoadReporter:
             self._wake()
 
     async def check(self) -> None:
-        """Run the periodic check of the partitions' loads, if it is due.
+        """Save the application's figures for how busy each partition of the workload is, if a check is
+        due and they have changed.
 
-        First save the loads that the application has reported, if they have changed. Then reassign the partitions if
-        some processes have been too busy for several checks in a row.
+        If some processes have been too busy for several checks in a row, redistribute the work.
         """
         now, assigner = self._session.runtime.now(), self._assigner
         if self.due_at == NEVER_S and self._reports:
@@ -104,8 +104,8 @@ class LoadReporter:
             return
         self._plan(now)
         loads = dict(reports.values())
-        # Always save the first load reported for a newly acquired partition, even if it looks unchanged. The previous
-        # owner may have saved a different load that we have not read yet.
+        # Always save our first load figure for a partition of the workload that we have just taken over. `_has_changed`
+        # cannot be trusted for it, because our cached copy may lack the previous owner's last figure.
         if self._uneven_checks or reports.keys() - self._stored or self._has_changed(loads):
             await assigner.store_loads(loads)
             self._stored = set(reports)
@@ -118,11 +118,10 @@ class LoadReporter:
         self.due_at = now + intervals.report_s(len(self._assigner.known.workers))
 
     def _has_changed(self, loads: Mapping[int, float | None]) -> bool:
-        """Return whether the newly reported ``loads`` of partitions differ enough from the
-        stored ones to be worth saving.
+        """Return whether ``loads`` differs enough from the figures on the server to be worth saving.
 
-        The result is also True if a reported load is missing on the server. An older version of
-        holdfast may have dropped it.
+        ``loads`` says how busy each partition of the workload is. A figure that the server lacks, or that the
+        application has cleared, always counts as a change.
         """
         pairs = [(load, self._assigner.known.load_of(partition)) for partition, load in loads.items()]
         if any((new is None) != (old is None) for new, old in pairs):

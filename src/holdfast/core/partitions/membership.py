@@ -39,9 +39,8 @@ group, the checks are further apart.
 
 
 class MemberInfo(NamedTuple):
-    """The settings of one process in a group that divides a workload's partitions among its members.
-
-    The process publishes these settings to the others when it joins.
+    """The settings of a process that shares a workload with other processes. It publishes them
+    to the others when it joins.
     """
 
     name: str
@@ -51,15 +50,13 @@ class MemberInfo(NamedTuple):
     payload: bytes
 
     def dump(self) -> bytes:
-        """Serialize this member's settings (such as its name, weight and zone) to the JSON bytes that it publishes to
-        the other processes that share the partitions.
-        """
+        """Encode this process's settings as JSON, to publish them to the other processes that share its workload."""
         return json.dumps([*self[:-1], base64.b64encode(self.payload).decode()]).encode()
 
     @staticmethod
     @functools.lru_cache(maxsize=1024)
     def load(data: bytes) -> MemberInfo:
-        """Decode the settings, such as name and weight, that a process published when it joined its group.
+        """Decode the settings that a process published when it began to share a workload with other processes.
 
         Raises `HoldfastError` if they cannot be decoded.
         """
@@ -90,8 +87,7 @@ class Participant(NamedTuple):
 
 
 def member_turnstile(engine: Capabilities, name: str, count: int, ttl_s: float) -> Turnstile:
-    """Return the `Turnstile` that identifies a group of processes on the server. The group's members divide the
-    workload ``name`` among themselves.
+    """Return the server-side identifier of the group of processes that share the workload ``name``.
 
     The workload is split into ``count`` partitions. Raises `Misuse` for invalid arguments, and `Unsupported` if the
     backend ``engine`` does not support partitions.
@@ -104,21 +100,23 @@ def member_turnstile(engine: Capabilities, name: str, count: int, ttl_s: float) 
     if not isinstance(count, int) or not 1 <= count <= MAX_PARTITIONS:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"count must be a whole number from 1 to {MAX_PARTITIONS}, not {shown(count)}")
     check_ttl(engine, ttl_s)
-    # The name of the last partition is the longest one, so check that.
+    # Each partition of the workload has a lock whose name ends in the partition's number. Check that even the
+    # longest such name is valid.
     check_name(partition_turnstile(name, count).address)
     return Turnstile("partitions", check_name(name), count, announces=True)
 
 
 def partition_turnstile(name: str, partition: int) -> Turnstile:
-    """Return the identifier of the lock that guards one partition of the workload ``name``.
+    """Return the server-side identifier of the lock for one partition of the workload ``name``.
 
-    The process that holds this lock owns the partition.
+    A workload is split into numbered partitions, so that several processes can share it. A process owns a partition
+    while it holds that partition's lock.
     """
     return Turnstile("partition", f"{name}/{partition}", 1)
 
 
 def member_info(name: str | None, weight: int, zone: str, grace_s: float, payload: bytes) -> MemberInfo:
-    """Validate the settings with which a process joins others to share partitions, and return them as a `MemberInfo`.
+    """Validate the settings of a process that wants to share a workload with others, and return them as a `MemberInfo`.
 
     Raises `Misuse` for an invalid value.
     """
@@ -141,23 +139,23 @@ def member_info(name: str | None, weight: int, zone: str, grace_s: float, payloa
 def check_weight(weight: int) -> None:
     """Raise `Misuse` unless ``weight`` is a whole number from 1 to `MAX_WEIGHT`.
 
-    A process with twice the weight gets twice as many partitions.
+    When processes share a workload, each gets a share in proportion to its weight.
     """
     if not isinstance(weight, int) or not 1 <= weight <= MAX_WEIGHT:  # pyright: ignore[reportUnnecessaryIsInstance]
         raise Misuse(f"weight must be a whole number from 1 to {MAX_WEIGHT}, not {shown(weight)}")
 
 
 def members_of(snapshot: Snapshot) -> list[tuple[ClaimView, MemberInfo]]:
-    # `snapshot.admitted` lists the group's entries on the server. Regular members have entries with `weight` 0. A
-    # process that is about to leave marks itself with a nonzero `weight`, and no longer counts as a member.
+    # `snapshot.admitted` has the server's entries for the processes in the group. Here `claim.weight` serves as a flag:
+    # it is 0 for a member, and nonzero for a process that is leaving.
     return [(claim, MemberInfo.load(claim.payload)) for claim in snapshot.admitted if not claim.weight]
 
 
 def participants(snapshot: Snapshot) -> list[Participant]:
-    """Return the processes that share a workload's partitions, in the order in which they joined.
+    """Return the processes that share a workload, in the order in which they joined.
 
-    ``snapshot`` is the state of their group, as read from the server. Each process is listed with its initial weight,
-    even if it has changed that weight since.
+    ``snapshot`` is their member list, as read from the server. Each process is listed with the settings that it joined
+    with, even if it has changed its ``weight`` since.
     """
     return [
         Participant(claim.id, claim.owner, info.payload, claim.token, info.name or claim.id, info.weight, info.zone)
@@ -166,7 +164,7 @@ def participants(snapshot: Snapshot) -> list[Participant]:
 
 
 class Membership:
-    """This process's membership in the group of processes that divide a set of partitions among themselves."""
+    """This process's membership in a group of processes that divide a workload among themselves."""
 
     # If the membership is lost, for example because its lease expired, the process can join again.
 
@@ -182,22 +180,23 @@ class Membership:
 
     @property
     def id(self) -> str:
-        """This process's member id in its group, or an empty string while it is not a member."""
+        """This process's id among the processes that share a workload, or an empty string
+        while it is not one of them.
+        """
         return "" if self._claim_state is None else self._claim_state.claim.id
 
     @property
     def worker(self) -> str:
-        """The name of this process as an owner of partitions.
+        """The name under which this process gets its share of a workload.
 
-        This is the name that the user gave it. If there is none, it is the id that the process
-        got when it joined the group.
+        This is the name that the user gave the process, or else its automatically generated id.
         """
         return self._info.name or self.id
 
     @property
     def is_lost(self) -> bool:
-        """Whether this process lacks a valid membership in its group. That is true both before it has joined and
-        after its membership has ended.
+        """Whether this process is currently outside the group of processes that share the workload. Either it has not
+        joined yet, or its membership has ended.
         """
         return self._claim_state is None or bool(self._claim_state.ended)
 
@@ -251,9 +250,9 @@ class Membership:
         """Announce that this process is leaving the group that shares a workload, so that its partitions are
         reassigned to other processes.
         """
-        # Replace our entry in the group with a placeholder that does not count as a member. While the group has any
-        # entry, the server rejects processes that use a different number of partitions. We need that protection until
-        # we have stopped working on our partitions.
+        # We may still be working, so leave a placeholder in the server's member list instead of just removing
+        # our entry. If the list became empty, a new process could join and split the workload into a
+        # different number of partitions.
         if self._claim_state is None or self._claim_state.ended:
             return
         info = self._info._replace(name=self.worker, payload=b"")
@@ -271,13 +270,15 @@ class Membership:
             )
 
     async def leave(self) -> None:
-        """Leave the group of processes that share the partitions, by releasing this process's membership lease."""
+        """Leave the group of processes that share a workload, by releasing this process's membership lease."""
         if self._claim_state is not None:
             await self._session.release(self._claim_state)
 
 
 def check_count(turnstile: Turnstile, snapshot: Snapshot) -> None:
-    """Raise `Misuse` if this process and the group's other members disagree on the total number of partitions."""
+    """Raise `Misuse` if the processes that share a workload disagree with this process on how many
+    partitions it is split into.
+    """
     if snapshot.capacity in (0, turnstile.capacity):
         return
     names = [f"{info.name} ({claim.owner})" if info.name else claim.owner for claim, info in members_of(snapshot)]

@@ -37,10 +37,10 @@ When a member disappears, this time shows whether its lease ran out or the membe
 
 
 def workers_of(snapshot: Snapshot) -> list[Worker]:
-    """Return the processes that share a set of partitions, in the order in which they joined,
-    with one `Worker` per name.
+    """Return the processes that share a workload, in the order in which they joined.
 
-    ``snapshot`` is the state of their group as read from the engine.
+    ``snapshot`` is their member list, as read from the server. If the user gave several processes the same name,
+    only the first is returned.
     """
     found: dict[str, Worker] = {}
     for claim, info in members_of(snapshot):
@@ -50,9 +50,9 @@ def workers_of(snapshot: Snapshot) -> list[Worker]:
 
 
 def loaded(value: bytes | None, count: int) -> Assignment:
-    """Decode a stored assignment of partitions to processes.
+    """Decode ``value``, the stored table of which process should own each of a workload's ``count`` partitions.
 
-    Return an empty assignment if ``value`` is None, or was made for another number of partitions than ``count``.
+    Return an empty table if ``value`` is None, or if the stored table does not have ``count`` partitions.
     """
     if value is not None:
         found = Assignment.load(value)
@@ -62,26 +62,22 @@ def loaded(value: bytes | None, count: int) -> Assignment:
 
 
 class PartitionObserver:
-    """One process's view of a group of processes that divide a workload's partitions among themselves.
-
-    - ``member_id`` is this process's id in the group.
-    - ``share`` is the set of partitions that this process should own.
-    - ``known`` is the table of all partitions' owners, as this process last read it. In a large group it may be
-      outdated, because most processes refresh only ``share``.
-    - ``preference`` says how many partitions this process wants relative to the others, and which ones it refuses. It
-      is kept even if the process's lease expires and it drops out of the group.
-    - ``preference_is_missing`` is true if the server's latest table does not contain that preference.
-    """
+    """One process's cached view of a shared workload: which processes take part, and how it is divided among them."""
 
     def __init__(self, session: Session, group: Turnstile, mailbox: Mailbox) -> None:
-        self.member_id = ""
+        self.member_id = ""  # this process's id among the processes that share the workload
+        # The table of which process should own each partition of the workload, as last read from the server.
+        # In a large group it may be outdated, because most processes read only their own part.
         self.known = Assignment.new(group.capacity)
+        # The partitions of the workload that are assigned to this process.
         self.share: frozenset[int] = frozenset()
         self.transfers = TransferTracker(session, group.name)
+        # How much of the workload this process wants, and which parts it refuses. This local copy survives even if
+        # the process drops out of the group.
         self.preference = Preference("")
-        self.preference_is_missing = False
-        # `preference` is copied from the table of partition owners on the server. Remember which version of the table
-        # it came from, so that an older version never overwrites it.
+        self.preference_is_missing = False  # True if the server has lost its copy of `preference`
+        # `preference` says which work this process wants, and is copied from a versioned record on the server. Remember
+        # that record's version, so that an older copy never overwrites a newer one.
         self._preference_epoch = 0
         self._session = session
         self._group = group
@@ -93,24 +89,24 @@ class PartitionObserver:
         # The number of processes in the group, and how many of them joined before this process.
         self._members, self._rank = 0, 0
         self._listed_at = -NEVER_S
-        # This process polls the server for two things. It next fetches the list of processes at `_list_at`, and the
-        # table of partition owners at `_read_at`. A notification can make either happen earlier.
+        # When to poll the server next. At `_list_at`, fetch the list of processes that share the workload. At
+        # `_read_at`, read how the work is divided among them. A notification can bring either time forward.
         self._list_at, self._read_at = 0.0, 0.0
-        # The server sends a notification whenever the group's members may have changed. `_signalled_at` is when the
-        # oldest unhandled one arrived.
+        # The server notifies us when a process that shares the workload may have joined or left. `_signalled_at` is
+        # when the first such notification arrived that we have not yet acted on.
         self._signalled_at = NEVER_S
-        # When a process joins or leaves, another member normally reassigns the partitions. If none has done so by
-        # `_backup_at`, this process fetches the member list so that it can reassign them itself.
+        # Normally another process redistributes the shared workload when the set of processes changes. If none has done
+        # so by the time `_backup_at`, this process steps in.
         self._backup_at = NEVER_S
-        # Processes often join in bursts. So after one joins, the partitions are not reassigned
-        # until the time `_quiet_at`.
+        # Processes often start in bursts. So when a new one appears, wait until the time `_quiet_at` before
+        # redistributing the shared workload.
         self._quiet_at = 0.0
-        self._not_before = 0.0  # The partitions must not be reassigned before this time.
-        # The time at which the assignment of partitions became outdated, because a process joined or left. The value is
-        # infinity (`NEVER_S`) while the assignment is up to date.
+        self._not_before = 0.0  # the earliest time at which this process may redistribute the workload
+        # The time since which the shared workload has needed redistributing, because the set of processes changed. It
+        # is infinity (`NEVER_S`) while there is no such need.
         self._outdated_since = NEVER_S
         self._noticed = 0.0
-        # True if the stored assignment of partitions lists none of the processes that are running now.
+        # True if none of the processes among which the workload was last divided is still running.
         self._has_no_live_owner = True
         self._away_since: dict[str, float] = {}
         self._ends: dict[str, float] = {}
@@ -118,24 +114,22 @@ class PartitionObserver:
 
     @property
     def look_at(self) -> float:
-        """The time at which to poll the server next, for either the group's member list or
-        the owners of the partitions.
+        """The time at which to poll the server next for news about a shared workload: which processes take
+        part, and how it is divided.
 
         A notification from the server can bring this time forward.
         """
         return min(self._list_at, self._backup_at, self._read_at)
 
     def invalidate(self) -> None:
-        """Mark the cached member list and the cached partition owners as outdated, so that both are read again."""
+        """Make the next poll read again which processes share the workload, and how it is divided among them."""
         self._list_at = self._read_at = 0.0
 
     def on_signal(self, address: str) -> None:
-        """Handle the server's notification that something has changed in a group of processes that
-        share a workload's partitions.
+        """Schedule a poll of the server, in response to a notification about a shared workload.
 
-        ``address`` is the name of the thing that changed. If it is the lock under which partitions are
-        reassigned, schedule a read of their new owners. Otherwise a process has joined or left, so schedule
-        a read of the member list.
+        ``address`` tells two kinds of notification apart. If the work was redistributed, the poll reads who owns what
+        now. If a process joined or left, it reads the list of processes.
         """
         now = self._session.runtime.now()
         if address == self._lock.address:
@@ -146,9 +140,9 @@ class PartitionObserver:
         self._backup_at = min(self._backup_at, max(now + delay_s, self._listed_at + intervals.pause_s(self._members)))
 
     async def look(self) -> None:
-        """Poll the server for the list of processes that share the workload, and for the owner of each partition.
+        """Poll the server to learn which processes share a workload, and how the work is divided among them.
 
-        The process list and the owners have separate polling schedules. Only what is due is read.
+        These two queries have separate schedules. A query that is not yet due is skipped.
         """
         session, now = self._session, self._session.runtime.now()
         if not self._watching:
@@ -181,25 +175,24 @@ class PartitionObserver:
 
     @property
     def _is_fresh(self) -> bool:
-        """Whether the list of the group's members was read recently enough to base an
-        assignment of partitions on it.
-        """
+        """Whether the cached list of running processes is recent enough to divide the workload among them."""
         return self._session.runtime.now() <= self._listed_at + FRESH_S
 
     async def _list(self) -> None:
-        """Fetch the group's member list from the server, and cache it.
+        """Fetch and cache the list of processes that share a workload with this one.
 
-        Raises `Misuse` if the other members split their workload into a different number of
-        partitions than this process does.
+        Raises `Misuse` if they disagree with this process on how many partitions the workload has.
         """
         snapshot = await self._session.call(self._session.engine.look(self._group))
         check_count(self._group, snapshot)
         self._store_members(snapshot)
 
-    # The following methods update this object with data that was read from the engine.
+    # The methods below cache the server's replies about which processes share the workload, and how it is divided.
 
     def _store_members(self, snapshot: Snapshot) -> None:
-        """Update the known members of the group from ``snapshot``, and schedule the next reading of the member list."""
+        """Cache the list of processes that share the workload, and schedule when to fetch it again. ``snapshot`` is the
+        server's reply with that list.
+        """
         runtime = self._session.runtime
         now = self._listed_at = runtime.now()
         present = workers_of(snapshot)
@@ -229,8 +222,8 @@ class PartitionObserver:
         is_new = assignment.epoch != self._epoch
         self._note_read(assignment.epoch, len(members))
         if is_new and self._rank >= intervals.SENIORS and any(worker.id == self.member_id for worker in members):
-            # The process that made this assignment of partitions stored a fresh member list in it. Use that list
-            # instead of querying the server again.
+            # Another process has just redistributed the workload, and saved an up-to-date list of processes with the
+            # result. Use that list to spare the server a query. Only the oldest few processes fetch their own.
             self._set_members(members)
             self._note_answered()
         self.known, self.share = assignment, frozenset(assignment.of(self.member_id))
@@ -238,24 +231,23 @@ class PartitionObserver:
         self._away_since = {worker.name: self._away_since.get(worker.name, now) for worker in assignment.away()}
 
     def remember_preference(self, assignment: Assignment) -> None:
-        """Save this process's preferences from ``assignment`` in ``self.preference``, so that they can be
-        restored if the server loses them.
+        """Keep a local copy of this process's preferences, so that they can be restored if the server loses them.
 
-        ``assignment`` is the server's table of which process owns which partition. The preferences say how large a
-        share the process wants, and which partitions it refuses. Do nothing if the table does not list this process.
+        The preferences say which parts of a shared workload the process wants. They are copied from ``assignment``, a
+        record read from the server. Do nothing if that record does not list this process.
         """
         if not any(worker.id == self.member_id for worker in assignment.workers):
             return
         if self.preference.member == self.member_id and assignment.epoch < self._preference_epoch:
-            return  # Another thread or task has already copied `self.preference` from a newer version of `assignment`.
+            return  # Another thread or task has already stored a newer value in `self.preference`; keep it.
         stored = assignment.stored_preference(self.member_id)
         self.preference_is_missing = stored is None and not self.preference.is_empty
         if stored is not None:
             self.preference, self._preference_epoch = stored, assignment.epoch
 
     def _store_share(self, found: stored_shares.StoredShare) -> None:
-        """Cache the list of partitions that this process should own. ``found`` holds that list,
-        just read from the server.
+        """Cache this process's share of the workload. ``found`` was just read from the server, and lists the partitions
+        that are assigned to this process.
         """
         is_new = found.epoch != self._epoch
         self._note_read(found.epoch, found.members)
@@ -263,9 +255,8 @@ class PartitionObserver:
             return
         self.share = found.partitions
         if found.rank == found.members:
-            # `rank` is this process's position among the members, counted from 0. A position past the end means that
-            # the stored assignment does not list this process yet. Treat that as a change of members, so that the
-            # partitions are reassigned.
+            # `rank` counts from 0, so this value means that the workload was divided without this process. Act as if a
+            # process had just joined, so that the work is divided again.
             self.on_signal(self._group.address)
             return
         self._members, self._rank, self._outdated_since = found.members, found.rank, NEVER_S
@@ -279,8 +270,8 @@ class PartitionObserver:
         if epoch != self._epoch:
             self._epoch = epoch
             self._not_before = runtime.now() + intervals.pause_s(members)
-            # Another process has reassigned the partitions. It is now that process's job to check that the new owners
-            # take over, so stop checking here.
+            # Another process has redistributed the workload. That process now checks that the moved work reaches its
+            # new owners, so we can stop checking.
             self.transfers.forget()
 
     def _note_answered(self) -> None:
@@ -288,9 +279,9 @@ class PartitionObserver:
         self._backup_at = self._session.runtime.now() if self._rank < intervals.SENIORS else NEVER_S
 
     def _compare(self) -> None:
-        """Check whether the assignment of partitions still matches the group's current members.
+        """Check whether the workload is still divided among exactly the processes that are running.
 
-        If it does not, record since when it has been outdated.
+        If it is not, record the time at which it began to need redistributing.
         """
         runtime = self._session.runtime
         present_ids = {worker.id for worker in self._present}

@@ -22,11 +22,10 @@ process for this many seconds.
 
 
 class PreferenceWriter:
-    """A writer that tells the server how large a share of the partitions this process wants, and
-    which partitions it refuses.
+    """Tells the server how much of a shared workload this process wants, and which parts it refuses.
 
-    The server can lose these preferences, for example when the process's lease expires. This
-    object then writes them again.
+    These preferences are lost when the process drops out of its group, for example because its lease expired. This
+    object writes them again after it rejoins.
     """
 
     def __init__(
@@ -37,26 +36,28 @@ class PreferenceWriter:
         self._ttl_s = ttl_s
         self._membership = membership
         self._assigner = assigner
-        # This maps each partition that this process has declined to the time at which it will
-        # accept the partition again.
+        # The application can refuse to work on a partition of the shared workload for a while. This maps each refused
+        # partition to the time at which the refusal ends.
         self._accept_at: dict[int, float] = {}
-        # The partitions that this process is refusing right now, in calls to `decline` that have not returned yet.
+        # The partitions of the workload for which a call to `decline` is still writing to the server.
         self._declining: set[int] = set()
 
     @property
     def due_at(self) -> float:
-        """The next time at which this process must tell the server which partitions it is willing to own.
+        """The next time at which this process must tell the server which parts of a shared
+        workload it is willing to take.
 
-        A process can refuse a partition for a limited time, so an update is due when the next refusal expires. If the
-        server has lost the process's preferences, an update is due immediately.
+        If the server has lost that information, the time is now. Otherwise it is when the next temporary
+        refusal of a part runs out.
         """
         return 0.0 if self._assigner.preference_is_missing else min(list(self._accept_at.values()), default=NEVER_S)
 
     async def decline(self, partition: int, for_s: float | None, why: str) -> None:
-        """Record on the server that ``partition`` must not be assigned to this process for ``for_s`` seconds.
+        """Tell the server not to give this process one ``partition`` of the shared workload for
+        the next ``for_s`` seconds.
 
-        If ``for_s`` is None, the refusal lasts until this process leaves the group of workers. ``why`` is a reason to
-        show in the history of reassignments.
+        If ``for_s`` is None, this lasts until the process leaves its group of workers. ``why`` is a reason
+        to record with the change.
         """
         if for_s is not None and not 0 < for_s < NEVER_S:
             raise Misuse(
@@ -71,30 +72,32 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.declining(partition), reason)
         finally:
             self._declining.discard(partition)
-            # A very short refusal can expire while `_write` is still running, and `accept_due` then deletes its end
-            # time. Restore the end time, or this process would refuse the partition for ever.
+            # `_accept_at` says when this process will take this partition of the workload again. If that time
+            # passed during the write, the entry may have been deleted too early. Put it back, or we would
+            # refuse the partition for ever.
             self._accept_at.setdefault(partition, accept_at)
 
     async def decline_released(self, partition: int) -> None:
-        """Keep ``partition`` from being assigned to this process for the next `RELEASED_S` seconds.
+        """Keep one ``partition`` of the shared workload away from this process for `RELEASED_S` seconds.
 
-        Call this method when the application has released its lease on the partition. The pause stops the partition
-        from coming straight back. Do nothing if the application has already refused the partition by calling `decline`.
+        Call this after the application has released its lease on the partition. The partition is still assigned
+        to this process, which would otherwise acquire it again at once. Do nothing if the application has
+        already called `decline` for it.
         """
         if partition not in self._declining and partition not in self._assigner.preference.declined:
             await self.decline(partition, RELEASED_S, "its lease was released")
 
     async def change_weight(self, weight: int) -> None:
-        """Change this process's weight, which determines how large a share of the partitions it gets."""
+        """Change this process's weight, the relative size of its share of a workload that several processes divide."""
         check_weight(weight)
         await self._write(lambda preference: preference._replace(weight=weight), f"has weight {weight}")
 
     async def restore(self) -> None:
-        """Write this process's preferences to the server again if they were lost there.
+        """Tell the server again how much of a shared workload this process wants and which parts it refuses, if the
+        server has lost that information.
 
-        The preferences say how large a share of the partitions the process wants, and which partitions it refuses. They
-        are lost when the process rejoins the group after its lease expired. They are also lost when an older version of
-        holdfast reassigns the partitions.
+        That happens when the process's lease expires and it has to rejoin. It also happens when an older version of
+        holdfast redistributes the work.
         """
         assigner, member_id = self._assigner, self._membership.id
         has_new_id = not assigner.preference.is_empty and assigner.preference.member != member_id
@@ -102,16 +105,15 @@ class PreferenceWriter:
             await self._write(
                 lambda preference: preference, "sent its partition preferences again, because the server had lost them"
             )
-            # Mark our preferences as saved, without checking that the server now has them. If another process
-            # has the same name as this one, the server may never store them. A check would then make us
-            # repeat the write for ever.
+            # Assume that the write succeeded, without reading it back. If two processes have the same name, the server
+            # keeps the preferences of only one. The other would then repeat this write for ever.
             assigner.preference, assigner.preference_is_missing = assigner.preference._replace(member=member_id), False
             assigner.invalidate()
 
     async def accept_due(self) -> None:
-        """Tell the server that this process no longer refuses certain partitions.
+        """Tell the server that this process is again willing to take certain partitions of the shared workload.
 
-        A process can refuse a partition for a limited time. This method withdraws the refusals whose time is up.
+        The application can turn down a partition for a limited time. This method handles those whose time is up.
         """
         now = self._session.runtime.now()
         if due := [partition for partition, at in list(self._accept_at.items()) if at <= now]:
@@ -119,16 +121,15 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.accepting(due), why)
             for partition in due:
                 if self._accept_at[partition] <= now:
-                    # The application may have called `decline` again during the write above, and set a later time in
-                    # `_accept_at`. The `if` keeps us from deleting that new time.
+                    # This process accepts this partition of the workload again, so delete its timer. The `if` spares a
+                    # new timer that the application may have set in the meantime.
                     del self._accept_at[partition]
 
     async def _write(self, change: Callable[[Preference], Preference], what: str) -> None:
-        """Update this process's preferences on the server: how large a share of the partitions it wants, and
-        which partitions it refuses.
+        """Update on the server how much of a shared workload this process wants, and which parts it refuses.
 
-        ``change`` takes the old `Preference` and returns the new one. ``what`` describes the change for the history of
-        reassignments, for example "declined partition 3".
+        ``change`` takes the old settings and returns the new ones. ``what`` is a description to record with the change,
+        for example "declined partition 3".
         """
         member_id, name = self._membership.id, self._membership.worker
         if not member_id:

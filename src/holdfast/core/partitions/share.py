@@ -49,8 +49,8 @@ class ShareBase(Generic[L]):
     A background loop acquires and releases partitions, so that the process owns those that are assigned to it.
     """
 
-    # Only the background loop in `_run` changes which partitions this process owns. The application's callbacks run in
-    # separate threads or tasks.
+    # Only the background loop in `_run` changes which parts of the workload this process owns. The application's
+    # callbacks run in separate threads or tasks.
 
     def __init__(
         self,
@@ -58,12 +58,12 @@ class ShareBase(Generic[L]):
         turnstile: Turnstile,
         ttl_s: float,
         info: MemberInfo,
-        # `make_lease` creates the lease object that the application gets for a partition.
+        # `make_lease` creates the lease object that the application gets with each partition of the workload.
         make_lease: Callable[[int, ClaimState], L],
-        # `on_assigned(partition, lease)` is called when this process gains a partition.
+        # `on_assigned(partition, lease)` tells the application to start working on a partition of the workload.
         on_assigned: Callable[[int, L], Any] | None,
-        # `on_revoked(partition)` is called when this process has lost a partition or must give it up. If the process
-        # still owns the partition, it keeps it until the call returns or times out.
+        # `on_revoked(partition)` tells the application to stop working on a partition of the workload. Unless the lease
+        # was lost, the next owner has to wait until the call returns or times out.
         on_revoked: Callable[[int], Any] | None,
         revoke_timeout_s: float = REVOKE_TIMEOUT_S,
     ) -> None:
@@ -79,13 +79,14 @@ class ShareBase(Generic[L]):
         self._assigner = Assigner(session, turnstile, ttl_s, self._mailbox)
         self._preferences = PreferenceWriter(session, turnstile, ttl_s, self._membership, self._assigner)
         self._loads = LoadReporter(session, turnstile, self._assigner, self._wake)
-        # `_entering` holds the partitions whose locks this process has requested, by the id of the lock request.
-        # `_held` holds those that it owns, by partition number.
+        # To own a partition of the workload, a process must hold that partition's lock. These are our pending
+        # requests for such locks, by request id.
         self._entering: dict[str, tuple[int, ClaimState]] = {}
+        # The partitions of the workload that this process owns, by partition number.
         self._held: dict[int, HeldPartition[L]] = {}
         self._callbacks = PartitionCallbacks(session.runtime, turnstile.name, on_assigned, on_revoked, self._wake)
-        # This is set when the user starts to iterate over partition events. It tells the background loop to emit an
-        # event for each partition that this process already owns.
+        # True if the application has just begun to iterate over `events()`. It then still needs an event for each
+        # partition of the workload that this process already owns.
         self._stream_began = False
         self._changes = session.runtime.mailbox()
         self._changed = False
@@ -95,16 +96,20 @@ class ShareBase(Generic[L]):
 
     @property
     def owned(self) -> Mapping[int, L]:
-        """The partitions that this process owns now, each with its lease."""
+        """This process's current share of the workload, as a mapping from partition number to lease."""
         return {held.partition: held.lease for held in list(self._held.values())}
 
     @property
     def member_id(self) -> str:
-        """The id of this process among those that share the partitions."""
+        """This process's id in the group of processes that share a workload. It is empty once
+        the process starts to leave.
+        """
         return "" if self._stopping else self._membership.id
 
     async def start(self) -> None:
-        """Begin to share partitions with other processes, and to acquire those that are assigned to this one."""
+        """Join a group of processes that share a workload, and start to acquire this
+        process's share in the background.
+        """
         await self._membership.join()
         try:
             await self._membership.check_name_is_free()
@@ -115,10 +120,10 @@ class ShareBase(Generic[L]):
             raise
 
     async def decline(self, partition: int, for_s: float | None, why: str) -> None:
-        """Refuse to own ``partition``, so that it is assigned to another process.
+        """Refuse to work on one ``partition`` of the shared workload, so that it goes to another process.
 
-        The refusal lasts ``for_s`` seconds. If that is None, it lasts until this process leaves the group. ``why`` is a
-        reason, recorded in the history of reassignments.
+        The refusal lasts ``for_s`` seconds. If that is None, it lasts as long as this process takes part in the work.
+        ``why`` is a reason to record with the change.
         """
         self._refuse_stopped()
         try:
@@ -127,13 +132,15 @@ class ShareBase(Generic[L]):
             self._wake()
 
     async def change_weight(self, weight: int) -> None:
-        """Set this process's ``weight``. A process with twice the weight of another gets twice as many partitions."""
+        """Change how much of the shared workload this process gets. A process with twice the ``weight`` of
+        another gets twice as much.
+        """
         self._refuse_stopped()
         await self._preferences.change_weight(weight)
 
     def report_load(self, partition: int, claim_state: ClaimState, load: float | None) -> None:
-        """Record how busy a partition is (its ``load``), as reported by the application. A background loop later
-        stores the figure on the server.
+        """Record ``load``, the application's figure for how busy one partition of the shared workload is. The figure is
+        saved later, in the background.
         """
         self._loads.report(partition, claim_state, load)
 
@@ -145,7 +152,7 @@ class ShareBase(Generic[L]):
             )
 
     async def wait_change(self, until: float) -> bool:
-        """Wait until the set of partitions that this process owns changes, and return True.
+        """Wait until this process gains or loses a partition of the shared workload, and return True.
 
         Return False if the deadline ``until`` passes first.
         """
@@ -172,7 +179,7 @@ class ShareBase(Generic[L]):
     def _wake(self) -> None:
         self._mailbox.post(Signal(model.NUDGE))
 
-    # The following methods make up the background loop that acquires and releases partitions.
+    # The methods below form the background loop that acquires and releases this process's share of the workload.
 
     async def _run(self) -> None:
         wake_at = self._session.runtime.now()
@@ -248,7 +255,7 @@ class ShareBase(Generic[L]):
         write_at = min(self._preferences.due_at, self._loads.due_at)
         return min(assigner.look_at, assigner.act_at(), release_by, write_at, self._callbacks.check_at)
 
-    # The following methods acquire the partitions that have been assigned to this process.
+    # The methods below take over this process's share of the workload, by acquiring a lock for each of its partitions.
 
     async def _enter(self, partitions: list[int]) -> None:
         if not partitions:
@@ -281,15 +288,15 @@ class ShareBase(Generic[L]):
     async def _handle_admission(self, signal: Signal, partition: int, claim_state: ClaimState) -> None:
         state = State.ADMITTED
         is_late = self._session.runtime.now() + self._ttl_s / 3 >= claim_state.deadline
-        # This process owns a partition once it holds the partition's lock. A "lock granted" notification normally
-        # proves that. But the notification may be outdated if the lease is about to expire, or if our lock request had
-        # to be resent. When in doubt, ask the server by renewing the lease.
+        # We own a partition of the workload once we hold its lock. But a "lock granted" notification may refer
+        # to a lease that has since expired, if it came late or our request was resent. When in doubt, ask the
+        # server by renewing the lease.
         if signal.kind != model.ADMITTED or is_late or claim_state.unknown:
             try:
                 state = (await self._session.renew_one(claim_state)).state
             except HoldfastError:
-                # We could not ask the server whether the partition's lock was granted. If the client no longer tracks
-                # this lock request, no answer will ever come, so stop waiting for one.
+                # The renewal failed, so we do not know whether we got the lock. If the client has dropped this lock
+                # request, it will pass on no more notifications about it. So stop waiting, and withdraw the request.
                 if signal.key not in self._session.claim_states:
                     del self._entering[signal.key]
                     self._session.undo_later(claim_state)
@@ -312,12 +319,12 @@ class ShareBase(Generic[L]):
         self._callbacks.notify(held)
         self._report_change()
 
-    # The following methods give up partitions that this process owns.
+    # The methods below give up parts of this process's share of the workload.
 
     def _revoke(self, partitions: Sequence[int]) -> None:
-        """Notify the application that it must give up these partitions.
+        """Tell the application to stop working on the given ``partitions`` of the shared workload.
 
-        They are released once it has finished with them, or when the revocation timeout expires.
+        Each is released once the application has finished with it, or after a timeout.
         """
         for partition in partitions:
             held = self._held[partition]
@@ -328,9 +335,10 @@ class ShareBase(Generic[L]):
                 self._callbacks.notify(held)
 
     async def _hand_over(self) -> None:
-        """Release the locks of partitions that this process must give up, so that their next owners can take them.
+        """Pass the partitions of the workload that this process must give up to their next owners, by
+        releasing each partition's lock.
 
-        A partition is released once the application has finished with it, or has run out of time to do so.
+        A lock is released only once the application has finished with the partition, or has run out of time.
         """
         going: list[HeldPartition[L]] = []
         for held in self._callbacks.take_finished():
@@ -403,19 +411,19 @@ class ShareBase(Generic[L]):
     # instead of through callbacks.
 
     def start_stream(self) -> None:
-        """Start to report the partitions that this process gains and loses as a stream of events,
-        instead of through callbacks.
+        """Start a stream of events that tells the application when this process gains or loses a
+        partition of the shared workload.
 
-        Raises `Misuse` if the user has supplied callbacks.
+        Raises `Misuse` if the application has registered callbacks for that instead.
         """
         if self._callbacks.start_stream():
             self._stream_began = True
             self._wake()
 
     async def read(self, until: float) -> PartitionEvent[L] | None:
-        """Wait until this process gains or loses a partition, and return the event. Return None if the
-        deadline ``until`` passes first.
+        """Wait until this process is given a partition of the shared workload, or must give one up. Return that event,
+        or None if the deadline ``until`` passes first.
         """
-        # By asking for the next event, the caller signals that it has finished handling the previous one. If that event
-        # took a partition away from this process, the partition is now released to its next owner.
+        # This call also marks the previous event as handled. If that event told the application to stop working on a
+        # partition of the workload, another process can now take it over.
         return await self._callbacks.read(until)

@@ -30,17 +30,15 @@ bucket that lists its partitions.
 
 
 class StoredShare(NamedTuple):
-    """One process's part of the assignment of partitions, as read from the server.
-
-    It lists the partitions that the process should own. It also says how many of the other processes joined earlier.
-    Those processes get the first chance to reassign partitions when the group changes.
+    """One process's share of a workload that several processes divide into numbered
+    partitions, as read from the server.
     """
 
-    # `members` is the number of processes that share the partitions. `rank` is the position of this process among them
-    # in order of joining, starting at 0. If the assignment does not include this process yet, `rank` equals `members`.
-
     epoch: int
+    # The number of processes that share the workload.
     members: int
+    # How many of the worker processes joined before this one. Earlier ones get the first chance to rebalance the work.
+    # A newcomer that is not on record yet counts as last.
     rank: int
     partitions: frozenset[int]
 
@@ -70,10 +68,10 @@ def keys_of(member_id: str) -> list[str]:
 
 
 def share_in(snapshot: CellSnapshot, member_id: str) -> StoredShare | None:
-    """Return which partitions are assigned to the process ``member_id``, according to ``snapshot``.
+    """Return the share of a workload that is assigned to the worker process ``member_id``.
 
-    ``snapshot`` is the server's reply to a read of the keys ``keys_of(member_id)``. Return None if the data under those
-    keys is missing or outdated. The caller must then read the assignment for all processes instead.
+    ``snapshot`` is the result of reading the keys ``keys_of(member_id)`` from the server. Return None if that data is
+    missing or outdated. The caller must then read the full table of all workers' shares.
     """
     about, part = (snapshot.entries.get(key) for key in keys_of(member_id))
     if about is None or part is None:

@@ -32,8 +32,8 @@ The next batch is looked up only after every partition in the current batch has 
 
 
 class TransferTracker:
-    """A stopwatch for moving a workload's partitions between processes. It runs until every reassigned
-    partition is held by its new owner.
+    """A stopwatch for rebalancing work among processes. It runs until every reassigned piece of work (partition) has
+    been taken over by its new owner.
     """
 
     def __init__(self, session: Session, name: str) -> None:
@@ -46,30 +46,28 @@ class TransferTracker:
         self._since = 0.0
 
     def follow(self, opening: CellOpening, assignment: Assignment, moved: Sequence[int], has_shares: bool) -> None:
-        """Start measuring how long the partitions in ``moved`` take to reach their new owner processes.
+        """Start timing how long worker processes need to take over ``moved``, the pieces of work
+        that were just reassigned.
 
-        ``assignment`` says which process should own each partition. When the last partition arrives, the time is saved
-        in the assignment's history on the server.
-
-        ``opening`` is the handle through which that write is made, and carries a fencing token. ``has_shares``
-        says whether the server also keeps a list of partitions for each process. If so, the write must mark
-        those lists as still valid.
+        ``assignment`` says which process should own each piece. The finish time is later saved on the server,
+        through the write handle ``opening``. Pass ``has_shares=True`` if the server also stores each
+        process's share separately.
         """
         self._made, self._moving, self._has_shares = (opening, assignment), set(moved), has_shares
         self._since = self._session.runtime.now()
         self.check_at = self._since + FIRST_S
 
     def forget(self) -> None:
-        """Stop the current measurement of how long reassigned partitions take to reach their new owner processes."""
+        """Stop checking whether worker processes have taken over the work that was reassigned to them."""
         self.check_at = NEVER_S
 
     def arrived(self, partition: int) -> None:
-        """Record that this process now owns a partition."""
+        """Record that this process has taken over ``partition``, a numbered piece of a shared workload."""
         self._moving.discard(partition)
 
     async def check(self) -> None:
-        """Check whether all reassigned partitions have been acquired by their new owners. If so, record the time of
-        completion in the stored history of ownership changes.
+        """Check whether all worker processes have taken over the work that was reassigned to them. If so, save the
+        finish time on the server.
         """
         assert self._made is not None
         now, (opening, assignment) = self._session.runtime.now(), self._made
@@ -85,8 +83,8 @@ class TransferTracker:
         step = ChangeStep("every partition is with its owner", self._session.runtime.wall())
         updated = assignment.with_history([*rest, last._replace(steps=(*last.steps, step))])
         with contextlib.suppress(StaleToken):
-            # We no longer hold the lock, but `opening` still carries its fencing token. If another process has stored a
-            # newer assignment since, this write fails with `StaleToken` instead of overwriting it.
+            # Save the finish time on the server. This needs no lock: if another process has written the record since we
+            # did, the write fails with `StaleToken` and overwrites nothing.
             changes = [stored_shares.head(updated, opening.version + 1)] if self._has_shares else []
             await cells.put(self._session, opening, updated.dump(), changes)
 

@@ -13,18 +13,20 @@ NOBODY = 0xFFFF
 
 
 class Worker(NamedTuple):
-    """One process in a group that splits its work into numbered partitions, and assigns each to one process."""
+    """One of several processes that share a workload. The workload is split into numbered
+    partitions, each with one owner.
+    """
 
-    # A stable name that identifies the process, even after it leaves the group and rejoins.
+    # The worker process's permanent name. It stays the same when the worker disconnects and comes back.
     name: str
-    # An id that is new each time the process joins the group. It is empty if the process has left, but its partitions
-    # are still reserved for it.
+    # A temporary id, which the worker process gets each time it joins the pool of workers. It is empty while the worker
+    # is absent and its work is reserved for its return.
     id: str
-    # A label for this worker in status output, such as its host name and process id.
+    # A human-readable label for the worker process, usually "host:pid". It is shown in status output.
     owner: str = ""
     weight: int = 1
     zone: str = ""
-    # How many seconds the partitions of a process stay reserved for it after it has left the group.
+    # When a worker process leaves, its work is reserved for this many seconds in case it comes back.
     grace_s: float = 0.0
 
     @property
@@ -36,21 +38,21 @@ class Worker(NamedTuple):
 
 
 class Preference(NamedTuple):
-    """One process's preferences about the partitions assigned to it: the relative size of its share, and the
-    partitions that it refuses to own.
+    """One process's wishes about its share of a workload: how large the share should be, and which
+    pieces of work it refuses.
     """
 
-    # `member` is the id of the process. `weight`, unless it is None, replaces the weight that the process gave when it
-    # joined. `declined` lists the partitions that it cannot handle.
-
+    # The id of the worker process.
     member: str
+    # The relative size of the worker's share of the work. None keeps the size that the worker started with.
     weight: int | None = None
+    # The numbers of the pieces of work (partitions) that the worker refuses to take.
     declined: tuple[int, ...] = ()
 
     @property
     def is_empty(self) -> bool:
-        """Whether a process has left its preferences for partitions at their defaults: it has set no ``weight``,
-        and refuses no partitions.
+        """Whether this worker process has no special wishes: it has neither changed the size of its share of the
+        work, nor refused any work.
         """
         return self.weight is None and not self.declined
 

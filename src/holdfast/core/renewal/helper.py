@@ -18,9 +18,10 @@ class RenewalHelper(Protocol):
     # The methods never block, and log errors instead of raising them.
 
     def add(self, claim_state: ClaimState) -> None:
-        """Have the helper process, which renews leases even while this process is stuck, start renewing this lease."""
-        # After this call, `claim_state.helper_deadline()` gives the lease's expiry time as
-        # extended by the helper process.
+        """Ask a helper process to keep renewing the lease ``claim_state``, even while this process is stuck.
+
+        Afterwards, ``claim_state.helper_deadline()`` returns the expiry time that the helper's renewals have reached.
+        """
 
     def update(self, claim_state: ClaimState) -> None:
         """Tell the helper process, which renews leases when the client is stuck, that the client has just

@@ -47,12 +47,15 @@ class ClaimWarnings:
 
     @property
     def due_at(self) -> float:
-        """The time at which the pending warnings about leases should be logged, or infinity if there are none."""
+        """The time at which to log the next batch of warnings, such as "lease renewal failed". Infinity
+        if no warning is buffered.
+        """
         return self._next_at if self._waiting else float("inf")
 
     def write(self) -> None:
-        """Log the buffered warnings about leases. If the previous batch was logged only a moment ago,
-        keep them for later instead.
+        """Log the buffered warnings, such as "lease renewal failed", as one batch.
+
+        To avoid flooding the log, do nothing if the previous batch was logged only a moment ago.
         """
         if self._waiting and self._now() >= self._next_at:
             self.write_all()

@@ -58,11 +58,13 @@ class RenewalQueue(Generic[T]):
         self._hopeless: list[tuple[float, int, T]] = []
         self._calls: set[RenewalCall[T]] = set()
         self._numbers = itertools.count()
-        self._answer_s = 0.0  # how long the engine takes to reply, as a moving average
+        self._answer_s = 0.0  # the server's response time (moving average)
 
     @property
     def first(self) -> T | None:
-        """The lease that expires first among those due for renewal, or None if none is due."""
+        """The lease that most urgently needs renewing, because it expires first. None if no
+        lease is waiting to be renewed.
+        """
         try:
             return self._due[0][2]
         except IndexError:
@@ -92,8 +94,8 @@ class RenewalQueue(Generic[T]):
         left_s = due[0][0] - now
         call_s = max(LEAST_CALL_S, min(self._patience_s, max(left_s / 2, min(left_s, 4 * self._answer_s))))
         until = now + call_s
-        # Limit the number of renewal requests in flight. Count only those that time out no later than the new request
-        # would, so that an urgent renewal is never held up by less urgent ones.
+        # Send no more lease renewals while too many are in flight. Requests with a later deadline than ours do not
+        # count, because they must not hold up a more urgent renewal.
         ahead = [len(other.claims) for other in list(self._calls) if other.until <= until]
         if len(ahead) >= CALLS or sum(ahead) >= UNANSWERED:
             return None

@@ -27,10 +27,6 @@ clients renew at different times.
 class ClaimRegistry(ABC):
     """The locks that one client holds or waits for."""
 
-    # `claim_states` maps the id of each claim (this client's entry in a lock's queue) to its state. The thread that
-    # removes a claim from that dictionary also marks it as ended, so that each claim ends only once. `unreleased` holds
-    # the claims that have ended, but whose release the engine has not confirmed yet.
-
     def __init__(self, engine: Engine, runtime: Runtime, *, patience_s: float) -> None:
         self.engine = engine
         self.runtime = runtime
@@ -62,7 +58,9 @@ class ClaimRegistry(ABC):
     def _call_ended(self, claim_states: Iterable[ClaimState]) -> None: ...
 
     def reschedule(self, claim_state: ClaimState) -> None:
-        """Tell the background loop when this lease is next due for renewal or release. Start the loop if necessary."""
+        """Tell the client's lease-renewal loop when this lease must next be renewed or released. Start that background
+        loop if it is not running.
+        """
         if not self._running:
             self.runtime.spawn(self._run(), "holdfast-renewer")
             self._running = True
@@ -183,9 +181,9 @@ class ClaimRegistry(ABC):
         # Does nothing if it was released or lost before.
         if not self.remove(claim_state):
             return
-        # This may race with `Session.mark_held` in another thread. That method sets `admitted`, and then checks whether
-        # the lock request was removed. This method does the reverse: it removes the request, and then reads `admitted`.
-        # So at least one of the two sees the other's change.
+        # Another thread may be setting `admitted` right now, to mark the lock as held. It then checks whether
+        # the lock request was removed. We removed the request before reading `admitted`, so at least one of the
+        # two threads notices the loss.
         if claim_state.admitted:
             self.end_as_lost(claim_state, why)
         else:
@@ -197,8 +195,8 @@ class ClaimRegistry(ABC):
         self.end(claim_state, "lost", why)
         self.warn("lost %s: %s", f"{claim_state.turnstile.address} (token {claim_state.token})", why)
         if self._by_session and claim_state.first_sent is not None:
-            # This kind of server keeps a lock for as long as the client is connected, so even a lost lease has
-            # to be released explicitly.
+            # Some backends keep a lock for as long as its client is connected. The server may therefore still list us
+            # as the holder, so release the lock explicitly.
             self.release_later(claim_state, self.runtime.now())
         self.run_lost_callbacks(claim_state)
         claim_state.mailbox.post(Signal(model.LOST, claim_state.claim.id))
@@ -215,8 +213,8 @@ class ClaimRegistry(ABC):
         if claim_state.deadline == NEVER_S:
             claim_state.deadline = self.runtime.now() + claim_state.claim.ttl_s
         if self._by_session:
-            # On this engine a lock is tied to the client's session and can outlast an outage of any length, so retry
-            # the release without a deadline.
+            # The lock is tied to the client's session, and may never expire by itself. So keep retrying the
+            # release without a deadline.
             claim_state.deadline = NEVER_S
         claim_state.due = due
         claim_state.check_at = claim_state.hold_until = claim_state.release_at = NEVER_S

@@ -105,8 +105,8 @@ class BackgroundReleases:
         while self.claims and self._runtime.now() < until:
             with contextlib.suppress(IndexError):
                 while True:
-                    # These leases were queued for the background loop to release, but that loop is shutting down. Clear
-                    # `under_way`, or the code below would skip them as already being handled.
+                    # The client is closing, so the background loop will not get to its queued releases. Take each one
+                    # off the queue and mark it as not in progress, so that this method sends it.
                     self._due.popleft().under_way = ""
             now = self._runtime.now()
             due = [

@@ -64,8 +64,8 @@ class Renewer(ClaimRegistry):
         and releases that are due.
         """
         if self.runtime.now() >= self._wake_at:
-            # The planned wake-up time has passed, so clear it. Otherwise other code would assume that this loop is
-            # about to wake up anyway, and would not wake it for a new lease.
+            # Clear the wake-up time now that it has passed. Newly scheduled leases wake the renewal loop only if they
+            # are due before `_wake_at`, so a time in the past would block those wake-ups.
             self._wake_at = NEVER_S
         if self.helper is not None:
             self.helper.beat()
@@ -101,8 +101,8 @@ class Renewer(ClaimRegistry):
                     await self.runtime.sleep(0.0)
                 batch = changed[start : start + AT_ONCE]
                 for claim_state in batch:
-                    # Remove the lease from `_changed` before it is rescheduled. If it changes again in the meantime, it
-                    # is then added to `_changed` again, and that change is not missed.
+                    # `_changed` holds the leases that need rescheduling. Remove each lease before rescheduling it, not
+                    # after. Another thread may add it again meanwhile, and that must not be lost.
                     self._changed.pop(claim_state, None)
                 self._schedule.add(claim_state for claim_state in batch if self._has(claim_state))
 
@@ -173,9 +173,8 @@ class Renewer(ClaimRegistry):
         every renewal was answered.
         """
         for claim_state in due:
-            # If the lease is released while this renewal is in flight, the renewal could arrive last and
-            # revive it. Setting `renewing` prevents that: the release then tells the server to reject
-            # late requests for this lease.
+            # A delayed renewal must not revive a lease that has been released. The release code checks this flag, and
+            # if it is set, tells the server to reject late requests for the lease.
             claim_state.renewing = True
         try:
             left = [claim_state for claim_state in due if claim_state.claim.id in self.claim_states]
@@ -186,12 +185,13 @@ class Renewer(ClaimRegistry):
 
     async def _renew_all(self, due: list[ClaimState], until: float) -> bool:
         sent = self.runtime.now()
-        # Note which queue entry (`claim`) each renewal is for. If an entry expires, the thread or task that waits for
-        # the lock may replace it with a new one while this request is in flight.
+        # Remember which lock requests are being renewed. A waiting thread may replace its expired request before the
+        # reply arrives, and the reply does not apply to the replacement.
         claims = [claim_state.claim for claim_state in due]
         requests = list(self.engine.renew([(one.turnstile, claim) for one, claim in zip(due, claims, strict=True)]))
         answered: set[str] = set()
-        # This collects the ids of lock requests that this client ended while their renewal was in flight.
+        # The ids of leases that the server renewed, although this client had stopped using
+        # them by the time of the reply.
         ended: set[str] = set()
         error: Exception | None = None
         for reply in await self.runtime.call_many(requests, max(LEAST_CALL_S, until - sent)):
@@ -247,10 +247,10 @@ class Renewer(ClaimRegistry):
     # The following methods release leases whose objects were garbage-collected while the lock was still held.
 
     def orphan(self, claim_state: ClaimState | None, leave: Callable[[], object] | None = None) -> None:
-        """Release a lease in the background, because the application's lease object was garbage-collected.
+        """Release a lease in the background, because the application dropped its lease object without releasing it.
 
-        A sticky lock keeps its lease for later acquisitions, and passes the callback ``leave``. The callback runs
-        first, and frees the lock within this client. If it returns None, nothing is released on the server.
+        ``leave`` is an optional cleanup callback that runs first. If it returns None, no release is sent to the server.
+        This lets a client keep the lease for reuse.
         """
         self._orphans.append((claim_state, leave))
         self._mailbox.post(Signal(model.NUDGE))
@@ -330,7 +330,8 @@ class Renewer(ClaimRegistry):
         """Mark all leases as lost in a forked child process, because they belong to its parent."""
         for claim_state in self.claim_states.values():
             claim_state.ended, claim_state.why = "lost", why
-            # The lease belongs to the parent process, so the forked child must not report events about it to the hooks.
+            # The lease belongs to the parent process. Clear `life`, its event reporter, so that the forked
+            # child reports no events for it.
             claim_state.handle = claim_state.life = None
         self.claim_states.clear()
         self._releases.clear()

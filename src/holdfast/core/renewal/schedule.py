@@ -45,8 +45,8 @@ class RenewalSchedule:
         return NEVER_S
 
     def add(self, claim_states: Iterable[ClaimState]) -> None:
-        """Add the leases ``claim_states`` to the schedule. Each lease's ``wake_at`` says when it next needs
-        to be renewed or released.
+        """Schedule each of the given leases for its next renewal or release, at the time in
+        its ``wake_at`` attribute.
         """
         times: dict[float, list[ClaimState]] = {}
         for claim_state in claim_states:

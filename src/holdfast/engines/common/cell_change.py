@@ -12,10 +12,9 @@ from ...model import CellReply, CellSnapshot, Change, Fence
 
 
 class CellHead(NamedTuple):
-    """The main record of a cell, a stored value that only a lock's holder may write.
+    """A stored value that only a lock's holder may write, together with its metadata.
 
-    It contains the current writer's fencing token, a version number, the value, and the id and reply of the last write.
-    A cell can also have extra key-value entries, which are not in this record.
+    The metadata is the writer's fencing token, a version number, and the id and reply of the last write.
     """
 
     fence: Fence
@@ -25,24 +24,23 @@ class CellHead(NamedTuple):
 
 
 class CellPut(NamedTuple):
-    """The result of `put`, which handles a request to write a lock-protected value.
-
-    It has the reply for the writer, and the data that the backend must now store.
+    """The outcome of an attempt to write a stored value: the reply to send to the writer, and the data to save
+    if the write was accepted.
     """
 
     reply: CellReply
-    # The protected value after the write, with its version and fencing token. None if there is nothing to store.
+    # The value to save, with its new version and the writer's fencing token. None if the write was
+    # refused, or was a duplicate.
     head: CellHead | None = None
-    # The extra key-value entries to store alongside the value. None deletes an entry.
+    # The key-value pairs that the write changes, in addition to the main value in `head`. None means "delete this key".
     entries: Mapping[str, bytes | None] = {}
 
 
 def open_cell(head: CellHead | None, fence: Fence) -> tuple[CellReply, CellHead]:
-    """Accept or refuse a client's request to become the writer of a lock-protected value. Return the reply
-    and the value's new state.
+    """Register a lock holder's fencing token on a stored value, so that earlier holders can no longer write the value.
 
-    ``head`` is the state stored so far, or None if the value does not exist yet. ``fence`` contains the client's
-    fencing token. The request is refused if a newer token is already stored.
+    ``fence`` contains the token. It is refused if a newer one is already registered. ``head`` is the value's current
+    state, or None if it does not exist yet. Return the reply and the new state.
     """
     if head is None:
         return CellReply(True, 1, fence.token, turnstile=fence.turnstile), CellHead(fence)
@@ -67,18 +65,13 @@ def put(
     value: bytes | None,
     changes: Sequence[Change],
 ) -> CellPut:
-    """Decide whether to accept a write to a lock-protected value. Return the reply for the writer,
-    and the new state to store.
+    """Apply a compare-and-swap write to a stored value. Return the reply for the writer, and the new state to save.
 
-    - ``head`` is the stored value with its version, and the fencing token that may write it.
-    - ``entries`` are the extra key-value pairs that are stored with the value.
-    - ``fence`` has the writer's fencing token. The write is refused if it differs from the stored one.
-    - ``version`` is the version that the writer expects. The write is refused if it differs from the stored one.
-    - ``op_id`` identifies the write. A retry with the same id gets the earlier reply again.
-    - ``value`` is the new value, or None to keep the old one.
-    - ``changes`` are the updates to ``entries``.
+    The writer's fencing token ``fence`` and its ``version`` must both equal those in ``head``, the current state. Even
+    a higher token is refused: a new lock holder must call `open_cell` first.
 
-    Even a higher token is refused, because a new lock holder must register its token before it writes.
+    ``value`` is the new value, or None to keep the old one. ``changes`` updates ``entries``, the key-value pairs stored
+    with the value. A retry with the same ``op_id`` gets the earlier reply again.
     """
     if head is None:
         return CellPut(CellReply(False))
@@ -100,12 +93,11 @@ def put(
 
 
 def read(head: CellHead, entries: Mapping[str, bytes], keys: Sequence[str] | None, with_value: bool) -> CellSnapshot:
-    """Build the reply to a client that reads a stored value.
+    """Build the reply to a read of a stored record. A record has one main value, in ``head``, and a
+    dictionary of ``entries``.
 
-    ``head`` holds the value and its version. The value is left out unless ``with_value`` is true.
-
-    ``entries`` are extra key-value pairs that are stored with the value. ``keys`` selects which of them to
-    include; None selects all.
+    The reply includes the main value only if ``with_value`` is true. It includes the entries named in ``keys``, or all
+    of them if ``keys`` is None.
     """
     wanted = dict(entries) if keys is None else {key: entries[key] for key in keys if key in entries}
     return CellSnapshot(head.value if with_value else None, head.version, head.fence.token, head.fence.claim, wanted)

@@ -68,7 +68,9 @@ class ServerAccess(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class EngineFacts:
-    """The settings and the state of an engine's servers, for `holdfast doctor`."""
+    """The settings and state of the servers that store the locks, such as a Redis or etcd cluster. The command
+    `holdfast doctor` checks them for problems.
+    """
 
     engine: str
     nodes: Sequence[NodeFacts]
@@ -92,10 +94,10 @@ class EngineFacts:
 
 
 def read_facts(engine: Engine, *, timeout_s: float, measure_s: float) -> EngineFacts:
-    """Read the settings and state of an engine's servers, and measure their response times.
+    """Read the settings and state of the servers behind ``engine``, a backend such as Redis or etcd.
 
-    ``timeout_s`` is the limit for each server, and ``measure_s`` the time for measuring. Raises `Unavailable`, `Misuse`
-    or `Unsupported` if no server can be read.
+    Wait at most ``timeout_s`` seconds for each server, and spend ``measure_s`` seconds measuring response times. Raises
+    `Unavailable`, `Misuse` or `Unsupported` if no server can be read.
     """
     name = engine.capabilities.engine
     if name == "memory":

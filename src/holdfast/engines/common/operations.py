@@ -50,8 +50,10 @@ async def run_async(operation: Generator[Q, R, T], exchange: Callable[[Q], Await
 
 
 def as_operation(request: Request[T]) -> Generator[Sequence[Any], Sequence[Any], T]:
-    """Wrap a single request as an operation: a generator that yields the request for its caller to send, receives
-    the reply, and returns it.
+    """Wrap ``request`` in a generator that leaves the I/O to its caller.
+
+    The generator yields the request, and the caller passes the server's reply back in with ``send()``. That reply
+    becomes the generator's return value.
     """
     body: Any = request.body
     if callable(body):
@@ -63,7 +65,7 @@ def as_operation(request: Request[T]) -> Generator[Sequence[Any], Sequence[Any],
 
 
 def in_batches(operations: Sequence[T]) -> Iterator[Sequence[T]]:
-    """Split ``operations`` into batches. The requests of one batch can be sent to the server together.
+    """Split a list of database operations into batches, each to be sent to the server together.
 
     The first operation gets a batch to itself, because the others may depend on it. For example, it may create an
     etcd lease that they share.
@@ -79,23 +81,22 @@ class ParallelOperations:
     requests can be sent as one batch.
     """
 
-    # The caller sends `requests` to the server and passes the replies to `receive`, and repeats this until `requests`
-    # is empty. Then `results` has the result of each generator, or the exception that it raised.
+    # To use this class, send `self.requests` to the server and pass the replies to `receive`. Repeat until no requests
+    # are left. `self.results` then has each operation's return value or exception.
 
     def __init__(self, operations: Iterable[Operation]) -> None:
         self._operations = list(operations)
         self.results: list[Any] = [None] * len(self._operations)
         self.requests: list[Any] = []
-        # Each pair describes an unfinished operation: its index in `_operations`, and how many replies it
-        # expects in the next batch.
+        # For each unfinished operation: its index in `_operations`, and how many of the items in
+        # `self.requests` belong to it.
         self._counts: list[tuple[int, int]] = []
         self._advance([(index, None) for index in range(len(self._operations))])
 
     def receive(self, replies: list[Any]) -> None:
-        """Pass ``replies`` to this group's generators, and resume them.
+        """Distribute the server's ``replies`` to a batch of requests among the operations that made those requests.
 
-        The generators' requests were sent as one batch, and ``replies`` answers the whole batch. Each generator gets
-        only the replies to its own requests.
+        Each operation is a generator. It is resumed with its own replies, and runs until its next request or its end.
         """
         shares: list[tuple[int, list[Any] | None]] = []
         start = 0

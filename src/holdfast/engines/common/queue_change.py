@@ -18,18 +18,18 @@ from ...model import NEVER_S, Claim, ClaimStatus, ClaimView, Listed, Signal, Sna
 
 
 class QueueTime(NamedTuple):
-    """The current time, in the three forms that an update of a lock's queue needs.
-
-    ``now`` is for deciding which leases have expired. ``leases_from`` is the start time for new leases. The two differ
-    if the exact time is uncertain. ``token_us`` is the timestamp from which new fencing tokens are derived.
+    """The timestamps to use for one update of a lock's queue: for expiring old leases, starting new ones and
+    generating fencing tokens.
     """
 
-    # Leases that ended by this time count as expired. If the current time is uncertain, this is its earliest estimate.
+    # The time used to decide which leases have expired. If the server's time can only be estimated, this is a lower
+    # bound, so that no lease expires early.
     now: float
-    # New leases start at this time. If the current time is uncertain, this is its latest estimate, so that no lease
-    # is cut short.
+    # The start time for new leases. If the server's time can only be estimated, this is an upper bound, so
+    # that no lease is cut short.
     leases_from: float
-    # The wall-clock time in microseconds, from which new fencing tokens are derived.
+    # The current wall-clock time in microseconds. It becomes the next fencing token, unless an earlier
+    # token was already as high.
     token_us: float
 
 
@@ -76,14 +76,12 @@ NO_TOMBSTONES: Mapping[str, Tombstone] = {}
 
 
 class QueueChange:
-    """One update of a lock's queue, in which clients join, leave or renew their leases.
+    """A working copy of a lock's queue, on which clients' requests to join, leave or renew are carried out.
 
-    Creating the object copies the queue, removes expired entries and grants the lock to the clients next in line. Its
-    methods then apply operations to the copy.
+    The constructor drops expired entries, and grants the lock to whoever is next.
 
-    Read the outcome from two attributes. ``after`` is the new queue, or None if it is empty. ``signals``
-    lists the notifications to send, as (recipient, notification) pairs. A recipient of None means all
-    clients that watch the queue.
+    Afterwards, ``after`` is the new queue, or None if it is empty. ``signals`` lists (recipient, notification) pairs to
+    send. The recipient None means every client that watches the queue.
     """
 
     def __init__(

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 
 from ...errors import HoldfastError
 from ...model import Signal
-from .names import bell_of
+from .names import inbox_key
 from .steps import Ask, Steps
 from .store import Document
 
@@ -25,14 +25,13 @@ writes to that inbox at the same time.
 
 
 def ring(ask: Ask, new_id: Callable[[], str], inbox: str, signals: Sequence[Signal]) -> Steps[None]:
-    """Send the notifications ``signals`` to the client whose id is ``inbox``.
+    """Send the notifications ``signals`` to another client, by appending them to its inbox in the database.
 
-    They are appended to a document in the database, which the recipient watches. ``ask(method, *args)`` calls a method
-    of that database. ``new_id`` returns a unique id for each write.
+    ``inbox`` is that client's id. ``ask`` makes a database call, and ``new_id`` generates a unique id for each write.
 
-    Errors are ignored, because a client that misses a notification still polls its locks.
+    Errors are ignored, because clients also poll for anything that they miss.
     """
-    key, lines = bell_of(inbox), "".join(f"{one.kind} {one.key}\n" for one in signals)
+    key, lines = inbox_key(inbox), "".join(f"{one.kind} {one.key}\n" for one in signals)
     earlier, version = "", None
     with contextlib.suppress(HoldfastError):
         for _ in range(ATTEMPTS):
@@ -43,5 +42,7 @@ def ring(ask: Ask, new_id: Callable[[], str], inbox: str, signals: Sequence[Sign
 
 
 def signals_in(bell: Document) -> list[Signal]:
-    """Parse and return the notifications in ``bell``, the stored document that serves as a client's inbox."""
+    """Parse a client's inbox, and return the notifications in it. ``bell`` is the inbox: a database record to which
+    other clients append one notification per line.
+    """
     return [Signal(kind, key) for kind, _, key in (line.partition(" ") for line in bell.text.splitlines()[1:])]

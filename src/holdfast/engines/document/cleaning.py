@@ -15,13 +15,11 @@ margin keeps that token above the old ones, even if the clock is wrong by up to 
 
 
 def keep_s(key: str, text: str) -> float | None:
-    """Return how many seconds a database record must be kept after its last write, or None if it must be kept forever.
+    """Return the TTL to set on a record, for databases that delete old records automatically.
 
-    ``key`` is the record's key, and ``text`` is its JSON content. The result is for databases that can delete
-    old records automatically.
+    The TTL is in seconds since the last write. None means that the record must never expire. ``key`` is the record's
+    key, and ``text`` its JSON content.
     """
-    # A lock's queue is rewritten at every lease renewal. So if it has not been written for as long as its longest lease
-    # lasts, all its leases have expired, and it may be deleted.
     if key.startswith(("bell.", "probe.")):
         return SPARE_S
     if not key.startswith("queue."):

@@ -61,24 +61,22 @@ class DocumentClient:
         marks: bool = False,
         is_urgent: bool = False,
     ) -> Steps[T]:
-        """Apply the function ``operate`` to the queue of the lock ``turnstile``, and save the changed queue in the
-        database. Return what ``operate`` returned. ``until`` is the deadline.
+        """Apply the function ``operate`` to a lock's queue, and save the result in the database by the deadline
+        ``until``. Return what ``operate`` returned.
 
-        Pass ``is_urgent=True`` if other clients are waiting for the change. The first few write conflicts are
-        then retried without a pause.
+        ``turnstile`` identifies the lock. The keyword options are:
 
-        Pass ``told`` to have this client monitor lock requests afterwards. It is a function that turns the result of
-        ``operate`` into ``{request id: status}``.
-
-        ``marks=True`` helps to expire leases if the database has no clock. It saves the time at which this machine
-        first saw each lease. Later callers on this machine can tell from that time whether the lease has run out.
+        - ``is_urgent``: retry the first few write conflicts without a pause, because other clients are waiting.
+        - ``told``: a function that maps the return value to ``{request id: status}``. The client is then notified when
+          the status of those lock requests changes.
+        - ``marks``: also save when this machine first saw each lease. If the database has no clock, later callers use
+          that time to tell when the lease expires.
         """
         yield from self._documents.prepare(until)
         key = self._key(turnstile)
 
-        # `timed` is the state that the queue had when this method last read the database's clock, or None before that.
-        # `decide` issues a queue's first fencing token only from this state. The token is a timestamp, and this check
-        # ensures that it is newer than the queue.
+        # The state of the lock's queue just before we last read the database's clock, or None at first. If the queue is
+        # still in this state later, nobody has been given a fencing token since that reading.
         timed: QueueState | None = None
 
         def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, tuple[T] | None]:
@@ -88,10 +86,9 @@ class DocumentClient:
             reply = operate(change, may_be_done)
             is_first_token = change.last_token and not before.last_token
             if is_first_token and self._documents.has_clock and (state is None or state is not timed):
-                # This would be the first fencing token of a new queue. Tokens are timestamps, and must always rise. But
-                # since we last read the database's clock, another client may have got a token and deleted the queue
-                # again. So store an empty queue first, then read the clock and retry. If that queue is unchanged on the
-                # retry, nobody got a token in between.
+                # We are about to issue a new queue's first fencing token, which is a timestamp. Our clock reading may
+                # be too old for that: another client may since have got a higher token and deleted the queue. So save
+                # only an empty queue for now. The reply None makes the caller read the clock again and retry.
                 return Outcome(before, None)
             if not change.changed and not (marks and self._lacks_marks(before)):
                 return Outcome(state, (reply,))
@@ -122,14 +119,14 @@ class DocumentClient:
             queue = self._queues.queue(key)
             self.news.add(turnstile, told(reply), queue)
             if self._queues.queue(key) is not queue:
-                # Another thread has just changed the cached queue. Report the new queue to `self.news`, or this client
-                # could miss a notification.
+                # `self.news` notifies this client of changes to the lock's queue. Another thread changed the queue
+                # during the call to `add`, so `self.news` got an outdated copy. Give it the current one.
                 self.news.observe(turnstile, self._queues.queue(key))
         return reply
 
     def _keep_queue(self, key: str, turnstile: Turnstile, known: Known[QueueState]) -> None:
-        """Cache the latest known state of a lock's queue, and notify this client's waiters and
-        watchers of any changes in it.
+        """Cache the latest state of a lock's queue. If it has changed, notify the threads and tasks of this client that
+        are waiting for the change.
         """
         self.news.least_s = max(0.001, 2 * self._documents.request_s)
         self.news.observe(turnstile, self._queues.keep(key, known))
@@ -156,9 +153,8 @@ class DocumentClient:
         """List the locks that are in use, one page at a time. Return the page and the cursor for the next one.
 
         ``after`` is the cursor returned with the previous page. ``most`` is the maximum number of locks to read.
-        ``until`` is the deadline.
+        ``until`` is the deadline. An empty cursor in the result means that there are no more pages.
         """
-        # The returned cursor is the empty string if this is the last page.
         yield from self._documents.prepare(until)
         prefix = f"queue.{space(self._namespace)}."
         keys: Sequence[str] = yield from self._documents.ask(until, "list", prefix, after)
@@ -203,9 +199,9 @@ class DocumentClient:
         self._keep_queue(key, turnstile, known)
 
     def receive(self, turnstile: Turnstile, found: Document) -> None:
-        """Update the cached copy of a lock's queue, after the database has reported a change to it.
+        """Update this client's cached copy of a lock's queue, after the database has pushed a change.
 
-        ``turnstile`` identifies the lock. ``found`` is the reported document, which contains the queue as JSON.
+        ``turnstile`` identifies the lock. ``found`` is the database record that was pushed, with the queue as JSON.
         """
         key, now = self._key(turnstile), self._clock()
         before = self._queues.get(key)
@@ -213,7 +209,8 @@ class DocumentClient:
             QUEUE, turnstile.address, found.text, found.version, self._queues.state(key), self._documents.timing
         )
         if before is None or before.version is None or known.writes > before.writes:
-            # The database's change events can arrive late, so update the cache only if the received queue is newer.
+            # Change events from the database can arrive late. Do not let an old event overwrite a newer
+            # cached copy of the lock's queue.
             self._keep_queue(key, turnstile, known._replace(asked_at=now, answered_at=now))
 
     def next_cleanup_at(self) -> float:
@@ -225,10 +222,10 @@ class DocumentClient:
         return self._queues.empty_since() + rest_s
 
     def clear_away(self, until: float) -> Steps[None]:
-        """Delete one empty lock queue from the database. Of the empty queues that this client
-        knows, the oldest is chosen.
+        """Delete the database record of one lock that nobody holds or waits for any more.
 
-        The queue is kept if another client has used it in the meantime. ``until`` is the deadline.
+        Choose the lock that this client found unused longest ago. Keep the record if another client has changed it
+        since then. ``until`` is the deadline.
         """
         key = self._queues.pop_empty()
         if key is None:
@@ -238,9 +235,8 @@ class DocumentClient:
             return
         if any(one.until > moment.now for one in known.state.tombstones.values()):
             return
-        # Fencing tokens are timestamps in microseconds, and must never decrease. Once the queue is deleted, the
-        # lock's next token is simply the current time. So delete the queue only when the time is certainly
-        # later than its last token.
+        # Deleting a lock's record discards its last fencing token. The next token will then be the current time in
+        # microseconds. Tokens must rise, so delete the record only once the clock is safely past the last token.
         if self._documents.has_clock:
             passed_us = moment.now * 1e6
         else:

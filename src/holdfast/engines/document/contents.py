@@ -36,8 +36,10 @@ enough to finish a countdown.
 
 
 class QueueState(NamedTuple):
-    """What the database stores for one lock: its queue of holders and waiters, its last fencing token, and
-    records of recent releases.
+    """The database record of one lock: its queue of holders and waiters, and its last fencing token.
+
+    ``tombstones`` lists the lock requests that were recently released, so that a delayed duplicate
+    cannot take the lock again.
     """
 
     queue: ClaimQueue | None
@@ -46,8 +48,10 @@ class QueueState(NamedTuple):
 
 
 class CellState(NamedTuple):
-    """The contents of the document that stores a cell (a value that only a lock's holder may write): its header
-    and its key-value entries.
+    """The content of a database record that only a lock's holder may write.
+
+    ``head`` has the main value, its version and the writer's fencing token. ``entries`` is a
+    dictionary of additional data.
     """
 
     head: CellHead
@@ -55,7 +59,9 @@ class CellState(NamedTuple):
 
 
 class Known(NamedTuple, Generic[S]):
-    """A client's cached copy of a document: its content and version when the client last read or wrote it."""
+    """A client's cached copy of a database record, such as a lock's queue. It has the content and version from the
+    client's last read or write.
+    """
 
     # `writes` is the number of times that the document has been written, and `recent` holds
     # the ids of the latest writes.
@@ -78,43 +84,39 @@ class Known(NamedTuple, Generic[S]):
         """
         overlaps = self.asked_at <= other.answered_at and other.asked_at <= self.answered_at
         if overlaps and self.version is not None and other.version is not None:
-            # The requests that fetched the two copies overlapped in time, so only the write counter shows which copy is
-            # newer. The counter is used only in this case, because deleting a document resets it.
+            # The two copies were fetched at overlapping times, so compare their write counters. In other cases the
+            # fetch time is more reliable, because the counter restarts when a record is deleted and recreated.
             return self.writes > other.writes
         return self.asked_at > other.asked_at
 
 
 class Format(NamedTuple, Generic[S]):
-    """A pair of functions that convert one kind of stored state, such as a lock's queue, to the JSON fields of a
-    document (``dump``) and back (``load``).
+    """A serializer for one kind of database record, such as a lock's queue. ``dump`` converts an object to JSON fields,
+    and ``load`` converts them back.
     """
 
     dump: Callable[[S, Timing], dict[str, Any]]
-    # `load` is called as `load(parsed_json, cached_state, timing)`. `cached_state` is the result of an earlier read, or
-    # None. It shows which leases this client has seen before. `timing` works out when each lease expires.
+    # Decodes a database record. Its arguments are the parsed JSON, the result of the previous read or None, and a
+    # `Timing`. The last two serve to work out when the leases in the record expire.
     load: Callable[[dict[str, Any], S | None, Timing], S]
 
 
 def to_text(form: Format[S], name: str, state: S, writes: int, recent: tuple[str, ...], timing: Timing) -> str:
-    """Return the JSON text to store in the database for a lock or a value.
+    """Serialize ``state``, such as a lock's queue, to the JSON text that is stored in the database.
 
-    ``name`` is the name of the lock or value, and ``state`` is its content. ``form.dump`` encodes the content, and uses
-    ``timing`` to convert local clock readings to timestamps.
-
-    The text also includes ``writes``, the number of writes so far, and ``recent``, the ids of the last few writes.
+    ``form`` is the serializer, and ``timing`` converts local clock readings to timestamps. The text also includes the
+    record's ``name``, its number of ``writes`` so far, and the ids of its ``recent`` writes.
     """
     fields = {"layout": LAYOUT, "name": name, "writes": writes, "recent": recent[-RECENT:], **form.dump(state, timing)}
     return json.dumps(fields, separators=(",", ":"))
 
 
 def from_text(form: Format[S], name: str, text: str, version: Any, known: S | None, timing: Timing) -> Known[S]:
-    """Parse ``text``, the JSON that the database stores for the lock or value ``name``. Return the content together
-    with its ``version``, ready for caching.
+    """Parse the JSON ``text`` of the database record ``name``, such as a lock's queue. Return the content with its
+    ``version``, ready for caching.
 
-    ``form.load`` decodes the content, and uses ``timing`` to work out when each lease expires.
-
-    ``known`` is the content from this client's previous read, or None. It matters if the database has no clock. The
-    client then counts down each lease itself, and must not restart the countdown of a lease that is unchanged.
+    ``form`` is the deserializer. ``known`` is the content from the previous read, or None. ``timing`` uses it to work
+    out when the leases in the record expire.
     """
     try:
         fields = json.loads(text)
@@ -135,9 +137,8 @@ def from_text(form: Format[S], name: str, text: str, version: Any, known: S | No
 
 
 def name_in(text: str) -> str:
-    """Return the name of the lock or value that is stored in the JSON document ``text``.
-
-    Return '' if holdfast did not write the document.
+    """Return the "name" field of the JSON database record ``text``, such as a lock's name. Return '' if
+    holdfast did not write the record.
     """
     try:
         return str(json.loads(text)["name"])

@@ -49,8 +49,7 @@ class Outcome(NamedTuple, Generic[S, T]):
     It holds the document's new content, the reply for the caller, and the notifications to send to clients.
     """
 
-    # If the operation changed nothing, `state` is the same object that the operation received. The
-    # document is then not written.
+    # The new content of the database record. To skip the write, pass the very same object that was read.
 
     state: S
     reply: T
@@ -58,9 +57,8 @@ class Outcome(NamedTuple, Generic[S, T]):
 
 
 class Environment(NamedTuple):
-    """The dependencies and settings that are passed to a document store's client.
-
-    They include clocks, sources of random numbers and ids, and the store's limits on document size and write rate.
+    """The settings and system functions that a database client is given, such as clocks, an id generator and
+    the database's size limit.
     """
 
     clock: Callable[[], float]
@@ -138,7 +136,7 @@ class Documents:
             yield from self.read_clock(until)
 
     def read_clock(self, until: float) -> Steps[None]:
-        """Ask the store for its current time. If it reports one, use its clock from now on to
+        """Ask the database server for its current time. If it reports one, use the server's clock from now on to
         decide when leases expire.
 
         ``until`` is the deadline for the request.
@@ -151,10 +149,11 @@ class Documents:
             self.timing = clock
 
     def read(self, form: Format[S], key: str, name: str, known: Known[S] | None, until: float) -> Steps[Known[S]]:
-        """Read the document ``key`` from the database, and return it decoded. ``until`` is the deadline.
+        """Read the record ``key`` from the database by the deadline ``until``, and decode it with
+        the deserializer ``form``.
 
-        ``name`` is the name of the lock or value that the document should contain, and ``form`` is its format.
-        ``known`` is the cached copy, or None. It is needed to tell which leases were renewed since the last read.
+        ``name`` is the name that the record must contain, such as a lock's name. ``known`` is the previous copy, or
+        None. Comparing the two copies shows which leases were renewed in between.
         """
         asked_at = self._clock()
         found: Document | None = yield from self.ask(until, "read", key)
@@ -193,16 +192,15 @@ class Documents:
         is_newest: bool = False,
         is_urgent: bool = False,
     ) -> Steps[T]:
-        """Update the document ``key`` by compare-and-swap. If another client changes it first, retry
-        until the deadline ``until``.
+        """Update the database record ``key`` by compare-and-swap, retrying on conflicts until the deadline ``until``.
 
-        ``decide`` computes the update. It gets the document's current state, and returns the new state plus a result
+        The callback ``decide`` gets the current content. It returns the new content, and a result
         for this method to return.
 
-        - ``form`` converts the state to and from JSON.
-        - ``name`` is the user's name for what the document stores, such as the name of a lock.
-        - ``known`` is the cached copy of the document, or None.
-        - ``keep`` is a callback that updates the cache after each read and each successful write.
+        - ``form`` converts the content to and from JSON.
+        - ``name`` is the record's readable name, such as a lock's name.
+        - ``known`` is the cached copy of the record, or None.
+        - ``keep`` is called to update the cache after each read and each successful write.
         """
         if known is None:
             known, is_newest = (yield from self.read(form, key, name, None, until)), True
@@ -239,8 +237,8 @@ class Documents:
             try:
                 known, is_newest = (yield from self.read(form, key, name, known, until)), True
             except Unavailable as error:
-                # Even a refused write may have taken effect. If the client library sent it twice, the first copy may
-                # have succeeded and caused the second to be refused.
+                # This read was to show whether our earlier writes took effect, so their outcome stays unknown. Even a
+                # refused write may have succeeded, if the database driver sent it twice.
                 if attempts:
                     raise unanswered or OutcomeUnknown(*error.args) from error
                 raise
@@ -250,18 +248,19 @@ class Documents:
                     yield from self._ring(attempts[id].signals, until)
                     return attempts[id].reply
             if attempts and known.version != before.version:
-                # Only the ids of the last `RECENT` writes are stored. If more writes followed our attempt, its id may
-                # have dropped off the list, so we cannot rule out that it succeeded.
+                # Our write's id is not in the record's list of recent writes. That proves failure only if the list
+                # reaches back far enough: it holds just the last `RECENT` ids.
                 may_be_done |= not before.writes < known.writes <= before.writes + RECENT
             if self._clock() >= until:
                 why = f"{name} could not be changed in time: the store is slow, or many clients write to it at once"
                 raise unanswered or (OutcomeUnknown if may_be_done else Unavailable)(why)
 
     def _ring(self, signals: Sequence[tuple[str | None, Signal]], until: float) -> Steps[None]:
-        """Send notifications to other clients by writing to their inboxes in the database. Errors are ignored.
+        """Send notifications to other clients, by writing them to each client's inbox record in the
+        database. Errors are ignored.
 
-        ``signals`` is a list of (recipient's id, notification) pairs. ``until`` is the deadline. Nothing is sent unless
-        clients wait on their inboxes, which only some databases support.
+        ``signals`` lists (recipient's id, notification) pairs, and ``until`` is the deadline. Do nothing if clients of
+        this database do not use inboxes.
         """
         if not self._environment.waits:
             return

@@ -73,9 +73,8 @@ class DocumentEngine:
             token_survives_failover=True,
             token_source="each fencing token is the time in µs, or the previous token + 1 if that is higher",
             min_ttl_s=max(0.05, 10 * store.write_every_s),
-            # Set aside 4096 bytes of the database's size limit, and give the value half of the rest. The other half is
-            # for the key-value entries that users store with the value. Base64 turns 3 bytes into 4, so the raw value
-            # gets 3/4 of its half, which is 3/8.
+            # A user's value may fill half of a database record, after 4096 bytes are set aside. The other half is for
+            # key-value pairs stored with it. Base64 encoding reduces the usable half to 3/8.
             max_value_bytes=max(0, store.most_bytes - 4096) * 3 // 8,
         )
 
@@ -93,14 +92,13 @@ class DocumentEngine:
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
         def body(client: DocumentClient, until: float) -> Steps[ClaimStatus]:
             yield WriteTurn(turnstile.address, is_urgent=False)
-            # If the database has no clock, a client detects a dead holder by waiting a full TTL without seeing a
-            # renewal. A `nowait` caller never waits that long. So `marks=nowait` below saves the time at which the
-            # waiting began, and later attempts from this machine continue from there.
             status = yield from client.change_queue(
                 turnstile,
                 lambda change, _: change.enter(claim, nowait),
                 until,
                 told=lambda status: {claim.id: status},
+                # A try-lock does not stay to see whether the holder's lease runs out. So it saves when it first saw
+                # that lease. Later attempts count the TTL from then, if the database cannot report the time.
                 marks=nowait,
             )
             return status
@@ -138,8 +136,8 @@ class DocumentEngine:
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         def look(change: QueueChange, _: bool) -> Snapshot:
             found = change.look()
-            # The store's clock is known only roughly, so a lease's remaining time may seem to exceed its full length.
-            # Clamp the times to their valid ranges.
+            # We can only estimate the database server's time. So a lease may seem to have a negative age, or more time
+            # left than its TTL. Clamp both numbers.
             claims = (
                 view._replace(
                     age_s=max(0.0, view.age_s), remaining_s=min(view.remaining_s, change.claims[view.id].claim.ttl_s)

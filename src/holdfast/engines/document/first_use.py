@@ -17,10 +17,10 @@ from .store import Document
 
 
 def check_store(ask: Ask, new_id: Callable[[], str]) -> Steps[None]:
-    """Check that a document store is safe for locks.
+    """Raise an error if a database is not safe for storing locks.
 
-    Raise an error if its documents are in the format of another release of holdfast. On the store's first use, also
-    raise an error if it does not enforce conditional writes (compare and swap).
+    Any holdfast data in it must be in the format that this release uses. If it has no such data yet, test that it
+    enforces conditional writes (compare-and-swap).
     """
     found: Document | None = yield from ask("read", LAYOUT_KEY)
     if found is None:
@@ -42,8 +42,8 @@ def _honours_conditions(ask: Ask, new_id: Callable[[], str]) -> Steps[bool]:
     This tries both on a test document, with current and with outdated versions. Only those with the
     current version may succeed.
     """
-    # A write or deletion can succeed and still be reported as refused. That happens if its reply is lost and the client
-    # library sends it a second time. So after each refusal, read the document to see what really happened.
+    # The helpers below write and delete a test record with this key. After a refusal, they read the record to see what
+    # really happened. The database driver may have sent the request twice, with only the second copy refused.
     key = f"probe.{new_id()}"
 
     def write(version: Any) -> Steps[Any]:

@@ -26,9 +26,6 @@ class Following:
     push changes to their clients.
     """
 
-    # `key_of` returns the key of the document in which a lock's queue is stored. After each change, `receive` is called
-    # with the queue and its new document. The document is None if it was deleted.
-
     def __init__(
         self,
         store: DocumentStore,
@@ -43,7 +40,7 @@ class Following:
 
     @property
     def is_possible(self) -> bool:
-        """Whether the document store can push changes to this client, so that lock queues need not be polled."""
+        """Whether the database can push changes to this client, which saves the client from polling for them."""
         return self._watch is not None
 
     def follow(self, turnstile: Turnstile) -> None:
@@ -60,9 +57,8 @@ class Following:
         key = self._key_of(turnstile)
         if self._followed.pop(key, None) is None:
             return
-        # Keep handling reports about this lock for a while. The database subscription may stay open, and be reused
-        # if the client waits for the lock again. A change that was ignored in between would not be reported again,
-        # so the client would miss it.
+        # Keep accepting the database's change events for this lock for a while. If we subscribe again soon, the old
+        # subscription may be reused, and it would not repeat events that we had ignored.
         self._left[key] = turnstile
         while len(self._left) > LEFT_KEPT:
             self._left.popitem(last=False)

@@ -58,8 +58,8 @@ class Line:
     ) -> None:
         # `connect` opens a database connection for advisory locks.
         self._connect = connect
-        # `ahead(lock, request_id)` returns the id of the request just ahead in the lock's queue. It returns '' if the
-        # given request already holds the lock, or is no longer in the queue.
+        # `ahead(lock, request_id)` returns the id of the preceding request in the lock's queue, or '' if the
+        # given request is not waiting.
         self._ahead = ahead
         # `look` reads a lock's queue again, and generates notifications for any changes.
         self._look = look
@@ -74,15 +74,17 @@ class Line:
         """
         self._locks: AdvisoryLocks | None = None
         self._places: ThreadQueue[LinePlace | None] = ThreadQueue()
-        # Wakes the background thread when this client leaves the lock's queue.
+        # An item is put here when this client leaves the lock's queue. That ends the sleep of
+        # `_thread` between two polls.
         self._left: ThreadQueue[None] = ThreadQueue()
         self._thread: threading.Thread | None = None
 
     def join(self, turnstile: Turnstile, claim_id: str) -> bool:
-        """Ask the background thread to wake this client when it moves up in the queue of the lock ``turnstile``.
+        """Start waiting, in a background thread, for the clients ahead of this one to leave a lock's
+        queue. This call does not block.
 
-        ``claim_id`` identifies this client's entry, which must already be in the queue. This method does not block. It
-        returns False if the thread is already busy with a different entry.
+        ``turnstile`` identifies the lock, and ``claim_id`` is this client's existing entry in its queue. Only one entry
+        can be served at a time: return False if another one already is.
         """
         with self._mutex:
             if self._place is not None:
@@ -95,9 +97,10 @@ class Line:
             return True
 
     def leave(self, claim_id: str) -> None:
-        """Wake the next client in a lock's queue. Call this after this client's entry ``claim_id`` has left the queue.
+        """Wake the next waiting client, after this client's entry ``claim_id`` has left a lock's queue.
 
-        This method releases the database advisory lock on which the next client is blocked.
+        Database advisory locks serve as the wake-up signal: the next client is blocked on one
+        that this method releases.
         """
         with self._mutex:
             if self._place is None or self._place.claim_id != claim_id:
@@ -141,8 +144,8 @@ class Line:
         self._drop_connection()
 
     def _follow(self, place: LinePlace) -> None:
-        """Wait until no other client is ahead of ``place``, this client's position in a lock's queue. Each step waits
-        for the client directly ahead to leave.
+        """Wait for the clients ahead of this one to leave a lock's queue, one after another. ``place`` identifies this
+        client's entry in the queue.
         """
         last, since = "", 0.0
         while not self._has_left and (ahead := self._ahead(*place)):
@@ -156,8 +159,8 @@ class Line:
             self._locks.wait(place.claim_id, ahead, SLICE_S)
             self._look(place.turnstile)
             if monotonic() - began < SLICE_S / 2 and self._ahead(*place) == ahead:
-                # We woke up early, but the client ahead is still in the queue. Clients take a database advisory lock
-                # only when they have to wait, so that client may have none for us to block on. Fall back to polling.
+                # The wait returned early, yet the same client is still ahead of us in the queue. It may never have
+                # taken the advisory lock that we wait on. Sleep before trying again, to avoid a busy loop.
                 with contextlib.suppress(queue.Empty):
                     self._left.get(min(SLICE_S, LEAST_PAUSE_S + GROWTH * (monotonic() - since)))
 

@@ -31,7 +31,7 @@ from .client import DocumentClient
 from .documents import Environment
 from .following import Following
 from .line import Line
-from .names import bell_of, key_of
+from .names import inbox_key, key_of
 from .steps import Call, Pause, Step, Steps, WriteTurn
 from .store import Document, DocumentStore
 from .timing import machine_id
@@ -158,8 +158,8 @@ class DocumentLink:
         until = clock.now() + timeout_s
         replies: list[Any] = [None] * len(requests)
         numbers = iter(range(len(requests)))
-        # A signal handler that interrupted the holder of this mutex and then needed it would deadlock. That cannot
-        # happen: the mutex is held only for `next(numbers)`, a C call during which Python runs no handlers.
+        # A non-reentrant mutex is safe here, even with signal handlers. It is held only for `next(numbers)`, a C call
+        # that no Python signal handler can interrupt.
         mutex = threading.Lock()
 
         def send() -> None:
@@ -210,9 +210,8 @@ class DocumentLink:
         """
         client = self.client
         while not self._closed and client is self.client:
-            # Other threads wake this thread only when they schedule a poll earlier than `_sleeps_until`. Set that time
-            # to "never" while `min(...)` computes the new one. Any poll that is scheduled in between then wakes this
-            # thread, and cannot be missed.
+            # Other threads wake this one only if they schedule work before `_sleeps_until`. Set it to infinity while
+            # computing the next wake-up time, so that work scheduled in between is not missed.
             self._sleeps_until = NEVER_S
             self._sleeps_until = until = min(client.news.next_at(), client.next_cleanup_at())
             with contextlib.suppress(queue.Empty):
@@ -223,7 +222,8 @@ class DocumentLink:
                 self._clear_away(LOOK_S)
 
     def _look_at(self, turnstile: Turnstile) -> None:
-        """Poll a lock once: read its queue from the store, and generate notifications for any changes.
+        """Read a lock's queue from the database once, and pass any changes on to the code that
+        holds or waits for the lock.
 
         ``turnstile`` identifies the lock. Errors are logged, not raised.
         """
@@ -237,10 +237,10 @@ class DocumentLink:
             )
 
     def _receive(self, turnstile: Turnstile, document: Document | None) -> None:
-        """Handle the database's report that a lock's queue has changed.
+        """Handle a change event from the database for a lock's queue.
 
-        ``document`` is the queue's new content, or None if the queue was deleted. A report of a deletion carries no
-        version, so we cannot tell whether the report is outdated. In that case, read the queue again.
+        ``document`` is the new content, or None if the queue was deleted. A deletion event may be outdated without our
+        knowing, so it only triggers a fresh read.
         """
         if document is None:
             self._look_at(turnstile)
@@ -251,10 +251,10 @@ class DocumentLink:
             log.debug("the queue of %s could not be read: %s", turnstile.address, error)
 
     def _hear(self) -> None:
-        """Receive the lock notifications that other clients write to the document store for this client. This runs in a
-        loop until the connection is closed.
+        """Receive notifications from other clients, such as "lock granted", until the connection is closed. They arrive
+        in this client's inbox, which is a record in the database.
         """
-        client, key = self.client, bell_of(self.inbox)
+        client, key = self.client, inbox_key(self.inbox)
         while not self._closed and client is self.client:
             found = call_store(self._store, Call("wait", (key, None)), WAIT_S)
             if isinstance(found, Document):
@@ -294,8 +294,8 @@ class AsyncDocumentLink:
         self._store = store
         self._is_async = hasattr(store, "read_async")
         if self._is_async:
-            # Do not block on a database advisory lock to learn when it is this client's turn, because that would block
-            # the event loop. The client polls the lock's queue instead.
+            # Disable `line`, the helper that wakes waiting clients through database advisory locks. It makes blocking
+            # calls, which would stall the event loop. The client polls instead.
             self._link.client.news.line = None
         self._turns: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         self._at_once = asyncio.Semaphore(AT_ONCE)
@@ -333,11 +333,11 @@ class AsyncDocumentLink:
             return request.parse(await run_async(request.body(self._link.client, until), exchange))
 
     async def _take_turn(self, address: str, timeout_s: float, turn: contextlib.ExitStack) -> None:
-        """Acquire the in-process mutex that lets only one task at a time update the queue of the lock ``address``. The
-        mutex is released when the caller closes the `ExitStack` ``turn``.
+        """Wait for this task's turn to update the database record of the lock named ``address``. Other tasks of this
+        client then wait until the caller closes the exit stack ``turn``.
 
-        After ``timeout_s`` seconds, return without the mutex. That is safe, because the mutex only avoids write
-        conflicts and is not needed for correctness.
+        After ``timeout_s`` seconds, go ahead anyway. That is safe, because taking turns only reduces
+        compare-and-swap conflicts.
         """
         lock = self._turns.setdefault(address, asyncio.Lock())
         with contextlib.suppress(TimeoutError):

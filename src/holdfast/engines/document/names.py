@@ -24,13 +24,13 @@ def _digest(text: str, size: int) -> str:
 
 
 def space(namespace: str) -> str:
-    """Encode ``namespace`` for use as a part of a document's key. The empty namespace becomes "main"."""
+    """Encode ``namespace`` so that it can be part of a database key. The empty namespace becomes "main"."""
     return f"{_readable(namespace)}-{_digest(namespace, 5)}" if namespace else "main"
 
 
 @functools.lru_cache(maxsize=1024)
 def key_of(kind: str, namespace: str, name: str) -> str:
-    """Return the key of the document that stores a lock's queue or a cell (a stored value).
+    """Return the database key for the lock or stored value called ``name``.
 
     An example is ``queue.main.lock-invoice-42.f2d…``.
     """
@@ -39,10 +39,9 @@ def key_of(kind: str, namespace: str, name: str) -> str:
     return f"{kind}.{space(namespace)}.{_readable(name)}.{_digest(name, 15)}"
 
 
-def bell_of(inbox: str) -> str:
-    """Return the key of a client's "bell": the document that other clients write in order to notify it.
-
-    ``inbox`` is the id of the client.
+def inbox_key(inbox: str) -> str:
+    """Return the database key to which other clients write notifications for one client.
+    ``inbox`` is that client's id.
     """
     return f"bell.{inbox}"
 

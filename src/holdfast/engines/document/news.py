@@ -113,8 +113,10 @@ class WakingLine(Protocol):
     """
 
     def join(self, turnstile: Turnstile, claim_id: str) -> bool:
-        """Arrange for this client to be woken when the client ahead of it leaves the queue of the lock ``turnstile``.
-        ``claim_id`` is this client's own entry in that queue. This method does not block.
+        """Arrange for this client to be woken when the client ahead of it leaves a lock's
+        queue. This call does not block.
+
+        ``turnstile`` identifies the lock, and ``claim_id`` is this client's own entry in its queue.
         """
         ...
 
@@ -150,7 +152,7 @@ class News:
         self._random = random
         # Whether the store can wake clients that wait for a lock. If so, they need to poll less often.
         self._woken = woken
-        # `nudge(at)` tells the polling thread that a lock's queue must be read at the time `at`.
+        # A callback that schedules a poll: `nudge(at)` makes the client read the database again by the time `at`.
         self._nudge = nudge
         self._queues: dict[str, _Watched] = {}
         # Maps the id of each of this client's queue entries to the address of its lock.
@@ -222,7 +224,9 @@ class News:
                 self.follower.unfollow(watched.turnstile)
 
     def is_followed(self, turnstile: Turnstile) -> bool:
-        """Return whether the document store pushes every change of this lock's queue to the client."""
+        """Return whether the database pushes changes of a lock's queue to this client.
+        ``turnstile`` identifies the lock.
+        """
         watched = self._queues.get(turnstile.address)
         return watched is not None and watched.is_followed
 
@@ -240,7 +244,10 @@ class News:
         return min((watched.look_at for watched in list(self._queues.values())), default=NEVER_S)
 
     def due(self) -> list[Turnstile]:
-        """Return the locks that this client should now poll for changes."""
+        """Return the locks whose state should now be read from the database again.
+
+        The client polls the locks that it holds or waits for, to learn for example that its turn has come.
+        """
         now = self._clock()
         found = [watched for watched in list(self._queues.values()) if watched.look_at <= now]
         for watched in found:
@@ -249,8 +256,10 @@ class News:
         return [watched.turnstile for watched in found if not self._follow(watched)]
 
     def _plan(self, watched: _Watched, queue: ClaimQueue | None) -> None:
-        """Decide when to re-read the queue of the lock ``watched``. The interval depends on this client's position in
-        ``queue``, the latest known state of that queue.
+        """Schedule the next poll of a lock that this client holds or waits for.
+
+        ``watched`` is the client's record of that lock, and ``queue`` is the lock's queue as last read. A waiter near
+        the front polls more often than one further back.
         """
         now, pauses, watched.queue = self._clock(), [NEVER_S], queue
         if watched.members is not None:
@@ -289,8 +298,10 @@ class News:
     # The following methods decide which notifications to deliver to the client.
 
     def observe(self, turnstile: Turnstile, queue: ClaimQueue | None) -> None:
-        """Compare ``queue``, the freshly read queue of the lock or group ``turnstile``, with its last known state.
-        Notify this client of relevant changes, for example that it was granted the lock.
+        """Compare a lock's freshly read ``queue`` with its previous state, and notify this client of
+        changes such as "lock granted".
+
+        ``turnstile`` identifies the lock. Membership lists are stored as queues too, and are handled the same way.
         """
         watched = self._queues.get(turnstile.address)
         if watched is None:
@@ -315,7 +326,8 @@ class News:
     def hear(self, signal: Signal) -> None:
         """Deliver a notification, such as "lock granted", to the code that waits for it.
 
-        The same event can be found by polling and also be announced by another client. Such repeats are skipped.
+        Skip duplicates. For example, this client may learn that it got a lock both by polling
+        and from the previous holder.
         """
         watched = self._queues.get(self._address_of.get(signal.key, ""))
         place = None if watched is None else watched.places.get(signal.key)

@@ -20,8 +20,8 @@ is safe: it only has to be read from the database again.
 
 
 class QueueCache:
-    """One client's cache of lock queues, indexed by their keys in the document store. The client's
-    threads share it without a mutex.
+    """A client's cache of database records, each holding one lock's queue of holders and waiters. The client's threads
+    share the cache without a mutex.
     """
 
     def __init__(self, clock: Callable[[], float]) -> None:
@@ -74,13 +74,12 @@ class QueueCache:
             self._empty.pop(self._queues.popitem(last=False)[0], None)
 
     def forget(self, key: str) -> None:
-        """Drop the copy of a document that was deleted."""
+        """Remove the database record ``key`` from this cache, after it was deleted from the database."""
         self._queues.pop(key, None)
 
     def empty_since(self) -> float:
-        """Return the earliest time at which one of the currently empty lock queues became empty.
-
-        If this cache has no empty queue, return `NEVER_S`, which is infinity.
+        """Return the time since which the longest-unused lock in this cache has had no holders or waiters. Return
+        infinity if no lock is unused.
         """
         return next(iter(list(self._empty.values())), NEVER_S)
 

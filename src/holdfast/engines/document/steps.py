@@ -20,19 +20,19 @@ class Call(NamedTuple):
 
 
 class Pause(NamedTuple):
-    """An instruction that an operation yields in order to sleep for ``pause_s`` seconds before its next
-    call to the document store.
+    """A request to sleep for ``pause_s`` seconds. Generators that do no I/O themselves yield it, and
+    their caller does the sleeping.
     """
 
     pause_s: float
 
 
 class WriteTurn(NamedTuple):
-    """An instruction to wait until no other operation of this client is updating the queue of the lock ``address``.
+    """A request for exclusive use of a lock's database record, among the threads or tasks of one client.
+    ``address`` is the lock's name.
 
-    A lock operation is a generator, and yields this instruction before it writes. From then until the generator
-    finishes, the client's other operations on that queue should wait. Taking turns only avoids write conflicts, and is
-    not needed for correctness.
+    A generator yields this request before it updates the record, and keeps its turn until it finishes. Taking turns
+    only reduces compare-and-swap conflicts, and is not needed for correctness.
     """
 
     address: str

@@ -48,10 +48,11 @@ class DocumentWatch(ABC):
 
     @abstractmethod
     def follow(self, key: str) -> None:
-        """Start reporting changes to the document ``key``, beginning with its current content.
+        """Subscribe to the database record ``key``: report its current content to this watch's
+        callback, and then each change.
 
-        After a reconnect, an implementation must report the current content again. Extra reports with older
-        content are allowed at any time.
+        After a reconnect, an implementation must report the current content again. It does no harm to
+        report older versions as well.
         """
 
     @abstractmethod
@@ -66,18 +67,22 @@ class DocumentWatch(ABC):
 
 
 class AdvisoryLocks(ABC):
-    """A database connection that can hold advisory locks. The database releases the locks when the connection ends.
+    """An interface for using a database's advisory locks, such as MySQL's GET_LOCK, over one connection.
 
-    Only one thread at a time uses the connection. A method should raise `holdfast.Unavailable` if its request was
-    certainly not executed. For other errors, see `DocumentStore`.
+    The database releases the locks when the connection ends. Only one thread at a time uses an instance.
+
+    Implementations should raise `holdfast.Unavailable` if a request was certainly not executed. After a
+    connection error or timeout, raise `holdfast.OutcomeUnknown` or `OSError`. Raise `Throttled` if the database
+    asks clients to slow down.
     """
 
     @abstractmethod
     def wait(self, mine: str, ahead: str, timeout_s: float) -> None:
-        """Block until the client ahead of this one in a queue releases its advisory lock, whose name is ``ahead``.
-
-        First acquire the advisory lock named ``mine``, on which the client behind this one will block. After
+        """Acquire the advisory lock named ``mine``, then block until the advisory lock named ``ahead`` is free. After
         ``timeout_s`` seconds, stop waiting and return normally.
+
+        Waiting clients form a chain this way: each one wakes up when the client before it
+        releases its own advisory lock.
         """
 
     @abstractmethod
@@ -138,27 +143,28 @@ class DocumentStore(ABC):
 
     @property
     def identity(self) -> str:
-        """A string that identifies where the documents are stored, such as a server address and a table name.
+        """A string that identifies where this store keeps its data, such as a server address and a table name.
 
-        It contains no passwords, and is the same for all clients that use the same documents.
+        It contains no passwords, and is the same for all clients that share the data.
         """
         return f"{self.name}:{id(self):x}"
 
     @abstractmethod
     def read(self, key: str, timeout_s: float) -> Document | None:
-        """Return the newest state of a document, or None if it does not exist.
+        """Read the document ``key`` from the database. Return None if it does not exist.
 
-        An outdated copy from a cache or replica is not enough.
+        The read must be strongly consistent: an implementation must never return an outdated
+        copy from a cache or replica.
         """
 
     @abstractmethod
     def write(self, key: str, text: str, version: Any, timeout_s: float) -> Any:
-        """Store ``text`` as the document ``key`` if its current version is still ``version``,
-        and return the new version.
+        """Write ``text`` to the database under ``key``, by compare-and-swap. Return the new version, or None if the
+        stored version is no longer ``version``.
 
-        If the version has changed, store nothing and return None. With ``version=None``, create the
-        document, but only if it does not exist yet. holdfast never writes the same text twice, so a hash of
-        the text can serve as the version.
+        With ``version=None``, write only if the key does not exist yet.
+
+        An implementation may use a hash of the text as its version, because holdfast never writes the same text twice.
         """
 
     @abstractmethod
@@ -173,26 +179,22 @@ class DocumentStore(ABC):
         """
 
     def time(self, timeout_s: float) -> float | None:
-        """Return the current time on the store's own clock, in seconds since 1970, or None if the store has no clock.
-        The clock must be the same for all clients.
+        """Return the database server's current time in seconds since 1970, or None if it cannot report one. All clients
+        must get the time from the same clock.
 
-        Implementing this method is optional. With it, the lock of a dead client is free as soon as its
-        lease expires. Without it, a client that wants the lock must first wait one full lease duration, to
-        be sure that no renewal comes.
+        Implementing this method is optional. With it, any client can see at once that a crashed holder's lease has
+        expired. Without it, a client must first watch the lease go unrenewed for its full duration.
         """
         return None
 
     def watch(self, report: Callable[[str, Document | None], None]) -> DocumentWatch | None:
-        """Return a new subscription to changes of this store's documents, or None if the store cannot report changes.
+        """Return a new subscription to changes in the database, or None if the database cannot push changes.
 
         From its own thread, the subscription calls ``report`` with a document's key and new content. The content is
         None if the document was deleted.
 
-        With a subscription, clients hardly need to poll. They also see each lease renewal as it happens, so they notice
-        quickly when a dead holder's renewals stop.
-
-        Implementing this method is optional. A store can instead implement `wait`, which blocks until
-        a single document changes.
+        Implementing this method is optional. It saves clients most of their polling, and lets them detect a crashed
+        lock holder sooner. The alternative is to implement `wait`, which blocks until a single document changes.
         """
         return None
 
@@ -210,10 +212,11 @@ class DocumentStore(ABC):
         raise NotImplementedError
 
     def advisory_locks(self, timeout_s: float) -> AdvisoryLocks | None:
-        """Return a new database connection for advisory locks, such as MySQL's GET_LOCK, or None if the store has none.
+        """Return a new database connection for advisory locks, such as MySQL's GET_LOCK, or
+        None if the database has none.
 
-        Holdfast uses advisory locks to wake the clients in a queue. Each waiting client holds one. The client behind it
-        blocks on that advisory lock, and so wakes up when it is released.
+        Holdfast uses advisory locks only as wake-up signals: one client blocks on such a lock until
+        another client releases it.
 
         Implementing this method is optional, and an alternative to implementing `wait`.
         """
@@ -222,8 +225,8 @@ class DocumentStore(ABC):
     def settings(self, timeout_s: float) -> Mapping[str, str]:
         """Return the database's configuration settings that matter for locks, under the names that the database uses.
 
-        Implementing this method is optional. `holdfast doctor` prints the settings, and checks those for which
-        ``doctor/document.py`` has a rule.
+        Implementing this method is optional. The command `holdfast doctor` prints the settings, and warns about values
+        that it knows to be unsafe.
         """
         return {}
 

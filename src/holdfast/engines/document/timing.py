@@ -38,10 +38,8 @@ keeps the stored data small.
 
 
 class Timing(Protocol):
-    """An interface for deciding when the leases that are stored in a database expire.
-
-    Other machines wrote the leases, and their clocks may differ. An implementation works out expiry times that this
-    client can trust. Times are in seconds.
+    """An interface for deciding when the leases stored in a database expire, even if the clients' clocks
+    disagree. Times are in seconds.
     """
 
     @property
@@ -58,36 +56,29 @@ class Timing(Protocol):
         ...
 
     def shift_s(self) -> float:
-        """Return the number of seconds to add to a time before storing it in the database. Subtract the
-        same number after loading.
+        """Return the offset in seconds from the clock that times leases, often this machine's monotonic
+        clock, to wall-clock time.
 
-        This client may measure time with a monotonic clock, whose readings mean nothing on other machines. The offset
-        converts them to wall-clock time. It is 0 if the client uses the database's clock.
+        Add it to a lease's expiry time before saving that in the database, and subtract it after loading. It is 0 if
+        leases are timed by the database's own clock.
         """
         ...
 
     def lease_end(self, fields: Mapping[str, Any], known: QueueEntry | None) -> float:
-        """Return the time at which a lease in a lock's queue expires.
+        """Return the time at which a lease expires. ``fields`` is the lease as just read from the database.
 
-        ``fields`` is the lease as just read from the database. ``known`` is the same lease as this
-        client last saw it, or None.
-
-        If the database has no clock, there are two cases:
-
-        - An unchanged lease keeps the expiry time that it has in ``known``.
-        - A new or renewed lease expires one TTL after this machine first saw it.
+        If the database has a clock, return the stored expiry time. Otherwise, count one TTL from when this machine
+        first saw the lease's latest renewal. ``known`` is the lease from the previous read, or None, and shows
+        whether that renewal is new.
         """
         ...
 
     def tombstone_end(self, stored: float, known: Tombstone | None) -> float:
-        """Return the time at which a tombstone expires. A tombstone records a lock's release, so that a delayed request
-        cannot take the lock again.
+        """Return the time at which a tombstone, the record of a lock's release, may be discarded.
 
-        ``stored`` is the expiry time that was saved in the database. It can be trusted only if the database has a
-        clock, which all clients then share.
-
-        Without such a clock, the tombstone expires `TOMBSTONE_S` seconds after this client first saw it. ``known`` is
-        the same tombstone from an earlier read, or None if it is new.
+        If all clients use the database's clock, return ``stored``, the saved expiry time. Otherwise,
+        count `TOMBSTONE_S` seconds from when this client first saw the tombstone. ``known`` is the copy
+        from an earlier read, or None.
         """
         ...
 
@@ -99,8 +90,8 @@ class StoreClock:
     time that the clock was read.
     """
 
-    # The store reads its clock at an unknown moment between our request and its reply. So this class keeps a lower and
-    # an upper bound for the store's time. The gap between them slowly widens until the clock is read again.
+    # Network delay makes each reading of the database server's clock inexact. So keep a lower and an upper bound for
+    # the server's time. To allow for clock drift, the bounds move apart until the next reading.
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -112,10 +103,9 @@ class StoreClock:
         return self._clock() - self._read_at >= REFRESH_S
 
     def set(self, told: float, sent: float) -> None:
-        """Record a new reading of the store's clock.
+        """Update this estimate of the database server's time with a new reading.
 
-        ``told`` is the time that the store reported. ``sent`` is when the request for it was
-        sent, by this client's clock.
+        ``told`` is the time that the server reported. ``sent`` is when this client asked for it, by its own clock.
         """
         self._read_at = self._clock()
         self._earliest, self._latest = told - self._read_at, told - sent
@@ -140,15 +130,11 @@ class StoreClock:
 
 
 class ObservedTime:
-    """A way of timing leases by this machine's clock, for databases that cannot report the time.
+    """Decides when leases expire by using this machine's clock, for databases that cannot report the time.
 
-    For example, a lease of 10 seconds expires about 10 seconds after this machine first saw its latest renewal.
+    Each time this machine sees a lease renewed, it restarts a countdown of the lease's TTL. The lease has
+    expired when the countdown ends.
     """
-
-    # Without a shared clock, the only proof that a lease has expired is a full TTL in which nobody renewed it.
-    # A short-lived process cannot wait that long. So it can store the time at which it first saw the lease,
-    # and a later process counts from there. That works only between processes with the same `machine`, an id
-    # that changes at every reboot.
 
     is_stale = False
 

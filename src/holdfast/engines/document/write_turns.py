@@ -55,11 +55,11 @@ class WriteTurns:
 
     @contextlib.contextmanager
     def take(self, address: str, timeout_s: float, *, is_urgent: bool) -> Generator[None]:
-        """Return a context manager that lets only this thread, of all the client's threads, update the
-        queue of the lock ``address``.
+        """Return a context manager in which this thread may update the database record of the lock ``address``. The
+        client's other threads wait for their turn.
 
-        Entering it waits for this thread's turn, and raises `Unavailable` after ``timeout_s`` seconds. Callers that
-        pass ``is_urgent=True`` go ahead of the others.
+        Entering it raises `Unavailable` after waiting ``timeout_s`` seconds. Pass ``is_urgent=True`` to go
+        ahead of non-urgent threads.
         """
         turn, until = self._turns.setdefault(address, _Turn()), monotonic() + timeout_s
         with contextlib.ExitStack() as stack:
@@ -74,14 +74,15 @@ class WriteTurns:
 
 
 def _acquire(lock: threading.Lock, turn: _Turn, address: str, until: float) -> bool:
-    """Acquire ``lock``, the in-process mutex that threads take before they update the stored data at
-    ``address``. Return True on success.
+    """Acquire the mutex ``lock`` and return True. Return False without it if its holder is this very
+    thread, or seems to be stuck.
 
-    ``turn`` records which thread has the mutex, and since when. Return False if the calling thread already has it, or
-    if another thread has had it for over `STUCK_S` seconds. Raises `Unavailable` at the deadline ``until``.
+    ``turn`` records which thread holds the mutex, and since when. Raises `Unavailable` at the deadline ``until``.
+    ``address`` names the guarded data in that error.
     """
     if turn.thread == threading.get_ident():
-        # This thread already holds the mutex and is now in a signal handler, so waiting would deadlock.
+        # This thread already holds the mutex, so waiting would deadlock. That happens when a signal handler interrupts
+        # an update and starts another.
         return False
     while not lock.acquire(timeout=max(0.0, min(CHECK_S, until - monotonic()))):
         if monotonic() - turn.since > STUCK_S:

@@ -35,7 +35,7 @@ class EtcdCalls:
         self.pool: ConnectionPool[EtcdConnection] = ConnectionPool(
             MAX_CONNECTIONS, lambda timeout_s: EtcdConnection(members, timeout_s), f"etcd at {members.target.where}"
         )
-        # The idle connections lead to the member that has just failed, so close them.
+        # Whenever the client fails over to another etcd server, close the idle connections to the old one.
         members.on_switch = self.pool.discard_idle
         # The lock must be reentrant, because a signal handler may call etcd while its own thread holds the lock.
         self._handshake = threading.RLock()

@@ -45,24 +45,23 @@ class CellHeader(NamedTuple):
     fence: Fence
     version: int
     op_id: str
-    # A write can set or delete several key-value entries. This has one digit for each such change in the last write:
-    # 1 if the change had an effect, and 0 if not.
+    # The result of the last write, with one digit for each key that it tried to set or delete: "1" if that
+    # had an effect, "0" if not.
     applied: str
-    # The etcd revision at which this metadata was stored, or 0 if it has not been stored yet.
+    # The etcd revision at which this record was last written, or 0 if it is not in etcd yet.
     revision: int
 
     def pack(self) -> bytes:
-        """Serialize this header to the JSON that is stored in etcd. The header describes a lock-protected value: who
-        may write it, its version, and its last write.
+        """Serialize this metadata of a stored value, such as its version and its writer's
+        fencing token, to JSON for etcd.
         """
         return json.dumps([LAYOUT, *self.fence, self.version, self.op_id, self.applied]).encode()
 
     @property
     def reply(self) -> CellReply:
-        """The reply to the most recent write of this value.
+        """The reply that the last successful write received, rebuilt from the metadata in etcd.
 
-        A client may resend a write that has already succeeded. This property rebuilds the original reply from the
-        stored metadata, so that the retry gets the same answer.
+        If the client resends that write, it gets this same reply again.
         """
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)
@@ -110,16 +109,13 @@ class CellOperations:
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Operation[CellReply]:
-        """Write to ``cell``, a stored record that only a lock's holder may write.
+        """Write to the stored record named ``cell``, by compare-and-swap.
 
-        ``value`` is the record's new value, or None to keep the old one. ``changes`` sets or deletes extra key-value
-        pairs that are stored with it.
+        The write is refused unless the fencing token in ``fence`` and the ``version`` both match the stored ones. A
+        retry with the same ``op_id`` is not executed again.
 
-        ``fence`` has the writer's fencing token, and ``version`` is the version that the writer last saw. The
-        write is refused if either differs from the stored one. That happens when another client has written
-        the record or taken it over.
-
-        A retry with the same ``op_id`` is not executed again.
+        ``value`` replaces the record's main value, unless it is None. ``changes`` sets or deletes keys in a dictionary
+        that is stored with the value.
         """
         base = self._base(cell)
         paths = {change.key: _entry(base, change.key) for change in changes}
@@ -184,12 +180,11 @@ def _get(key: bytes, keys_only: bool = False) -> bytes:
 def _change_entries(
     changes: Sequence[Change], paths: dict[str, bytes], existing: dict[str, bool]
 ) -> tuple[list[bytes], str]:
-    """Translate ``changes``, which set or delete key-value entries of a stored record, into etcd operations.
+    """Translate ``changes`` to a dictionary that is stored in etcd into put and delete operations.
 
-    Return the operations, and a string with one digit per change: "1" if the change has an effect, else "0".
+    ``paths`` maps each dictionary key to its etcd key. ``existing`` says which keys exist, and is updated in place.
 
-    ``paths`` maps each entry's key to the etcd key that stores it. ``existing`` says which entries
-    exist, and is updated in place.
+    Return the operations, and a string with one digit per change: "1" if it has an effect, else "0".
     """
     final: dict[str, bytes | None] = {}
     applied = ""
@@ -207,7 +202,9 @@ def _change_entries(
 
 
 def _grouped(operations: list[bytes]) -> list[bytes]:
-    """Split a long list of etcd operations into nested transactions, because etcd limits their size."""
+    """Split a long list of operations into nested transactions, because etcd limits the number of
+    operations per transaction.
+    """
     if len(operations) <= GROUP:
         return operations
     return [nested(operations[at : at + GROUP]) for at in range(0, len(operations), GROUP)]
@@ -241,11 +238,10 @@ def _read_rest(base: bytes, last: KeyValue, revision: int) -> Operation[list[Key
 
 
 def _write(base: bytes, header: CellHeader, operations: list[bytes]) -> Operation[bool]:
-    """Write to a cell (a lock-protected value) in one etcd transaction, which runs ``operations`` and stores
-    ``header``, the cell's new metadata.
+    """Run ``operations`` on a stored value and save its new metadata ``header``, all in one etcd transaction.
 
-    ``base`` is the prefix of the cell's etcd keys. Return False if another client has changed
-    the cell since it was read.
+    ``base`` is the prefix of the value's etcd keys. Write nothing and return False if the stored metadata is no longer
+    at the etcd revision ``header.revision``.
     """
     key = base + b"f"
     unchanged = changed_at(KeyRange(key), header.revision)

@@ -44,9 +44,8 @@ class KeyCondition(NamedTuple):
 
     @property
     def operation(self) -> bytes:
-        """Return the etcd operation that reads ``self.key``.
-
-        Pass the result of the read to `is_met`, to learn whether this condition holds.
+        """Return an encoded etcd request that reads ``self.key``. Pass the result to `is_met` to test
+        whether the key is as expected.
         """
         return get(KeyRange(self.key), keys_only=not self.value)
 
@@ -60,15 +59,12 @@ class KeyCondition(NamedTuple):
 def admission_conditions(
     own: OwnClaim, queued: QueuedClaim, queue: ClaimQueue, blocker: bytes, is_last_blocker: bool
 ) -> list[KeyCondition]:
-    """Return conditions on etcd keys that, if met, prove that this waiting client now holds a lock.
+    """Return a few etcd key checks that, if they all pass, prove that a waiting client now holds a lock. An empty list
+    means that the lock's whole queue must be read instead.
 
-    Call this function after an entry ahead of the client was deleted from the lock's queue. An empty result means that
-    the caller must read the whole queue to find out.
-
-    - ``own`` is the client's local record of its lock request.
-    - ``queue`` is the lock's queue as read from etcd, and ``queued`` is the client's entry in it.
-    - ``blocker`` is the key of the deleted entry.
-    - ``is_last_blocker`` says whether the client was waiting only for that entry.
+    Call this when the etcd key ``blocker``, of a client ahead in ``queue``, has been deleted. ``is_last_blocker``
+    says whether only that client was in the way. ``queued`` is the waiting client's entry in the queue, and
+    ``own`` is its local copy.
     """
     predecessor = queue.predecessor(queued)
     exists = KeyCondition(own.key, own.token)
@@ -84,25 +80,24 @@ def waiting_conditions(own: OwnClaim, blockers: Sequence[QueuedClaim]) -> list[K
 
     ``own`` is the client's entry in the lock's queue. ``blockers`` are the entries ahead of it that it waits for.
     """
-    # Return an empty list if there would be more conditions than the limit `MAX_READS` allows.
     conditions = [KeyCondition(own.key, own.token), *(KeyCondition(one.key, one.token) for one in blockers)]
+    # Each condition costs one etcd read. If there are too many, return none: the lock's whole queue is then read.
     return conditions if len(conditions) <= MAX_READS else []
 
 
 class ClaimCheck(NamedTuple):
-    """A plan for checking one lock request in etcd: which keys to read, and what the results mean.
-
-    The check shows whether the request is granted, still waiting or gone.
+    """The etcd reads needed to find out whether a client holds a lock, is still waiting for it, or
+    has dropped out of its queue.
     """
 
     # The lock request to check.
     own: OwnClaim
-    # Conditions to test in etcd, such as "the request's key still exists". The list is empty if the lock's
-    # whole queue is read instead.
+    # Tests on a few etcd keys, such as "this client's key still exists". They are a cheap substitute for reading the
+    # lock's whole queue. Empty if the whole queue has to be read.
     conditions: Sequence[KeyCondition]
-    # If etcd confirms all `conditions`, then the lock request `own` is in this state: granted or still waiting.
+    # The result to report if all `conditions` are met: the client either holds the lock, or is still waiting for it.
     state: State
-    # The encoded read operations to send to etcd.
+    # The protobuf-encoded etcd reads that fetch the keys in `conditions`, or else the lock's whole queue.
     operations: list[bytes]
 
 

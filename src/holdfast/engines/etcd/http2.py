@@ -53,10 +53,11 @@ class NotHttp2(Exception):
 
 
 class Http2Connection:
-    """The state of an HTTP/2 connection. This class only encodes and decodes data, and uses no sockets.
+    """The state of an HTTP/2 connection to a gRPC server. This class only encodes and decodes
+    data, and uses no sockets.
 
-    The caller has to send the data in ``out``: at once if ``urgent`` is true, or else with the next request. If
-    ``closing`` is true, the server accepts no new calls.
+    The caller must send the bytes in the buffer ``self.out``. They can wait for the next request unless ``self.urgent``
+    is true. Once ``self.closing`` is true, the server accepts no new requests.
     """
 
     def __init__(self, authority: bytes, tls: bool) -> None:

@@ -21,8 +21,8 @@ LEASES_AT_ONCE = 100
 
 
 def look(state: LinkState, turnstile: Turnstile) -> Operation[Snapshot]:
-    """Read the queue of the lock ``turnstile`` from etcd, and return a snapshot of its holders and waiters with the
-    time left on each one's lease.
+    """Read a lock's holders and waiters from etcd, with the time left on each one's lease.
+    ``turnstile`` identifies the lock.
     """
     keys = state.keys_of(turnstile)
     (reply,) = yield [txn([], [get(keys.claims)], reads=True)]
@@ -90,8 +90,8 @@ def list_page(state: LinkState, prefix: str, start: str) -> Operation[Page]:
             claims.append(kv)
     next_start = ""
     if len(kvs) == PAGE:
-        # The read hit its limit, so some keys of the last lock may be missing. Leave that lock for the next page. If it
-        # is the only lock on this page, read all its keys now.
+        # A lock has one etcd key per holder or waiter, so a full page may end in the middle of a lock. Leave that lock
+        # for the next page. If it is the only lock on this page, read all its keys now.
         last = next(reversed(queues))
         if len(queues) > 1:
             del queues[last]

@@ -123,9 +123,9 @@ class TurnstileKeys:
         return KeyRange(b"%bx/%b" % (self.base, quoted(claim_id)))
 
     def take_slot(self, taken: Collection[int] = ()) -> int:
-        """Reserve and return an unused slot number that is not in ``taken``.
+        """Reserve and return a number that makes the etcd key of a new entry in a lock's queue unique.
 
-        The etcd key of each entry in a lock's queue contains such a number, which makes the key unique.
+        Avoid the numbers that this client is already using, and those in ``taken``, which other clients use.
         """
         while self._free:
             # `pop` fails if another thread has emptied the list since the check above.
@@ -140,11 +140,10 @@ class TurnstileKeys:
         return slot
 
     def free_slot(self, slot: int, reusable: bool = True) -> None:
-        """Stop using the number ``slot``. Each entry in a lock's queue has such a number in its etcd
-        key, to make the key unique.
+        """Give back ``slot``, the number that made the etcd key of an entry in a lock's queue unique.
 
-        This client keeps the number for a later entry, unless ``reusable`` is false. Pass False if another client
-        turned out to be using the same number.
+        This client may reuse the number for a later entry. Pass ``reusable=False`` to prevent that if
+        another client is using it.
         """
         self._used.discard(slot)
         if reusable and len(self._free) < MAX_FREE_SLOTS:
@@ -161,11 +160,11 @@ class QueuedClaim(NamedTuple):
     capacity: int
     ttl_s: float
     announces: bool
-    # The etcd revision of the key's last change. The only change ever made to such a key is to
-    # attach it to an etcd lease.
+    # The etcd revision at which this entry's `key` was last modified, which happens only when it is
+    # attached to an etcd lease.
     changed: int
-    # Do not rely on `lease` and `value` if the queue was read with etcd's keys-only option. `value` is then empty, and
-    # `lease` can be 0 even for a key that has a lease.
+    # `lease` is the id of the key's etcd lease. After a keys-only read from etcd, that id may wrongly
+    # be 0, and `value` is empty.
     lease: int
     value: bytes
 
@@ -178,10 +177,14 @@ class QueuedClaim(NamedTuple):
 
 @lru_cache(maxsize=1 << 14)
 def parse_key(key: bytes, start: int) -> tuple[int, int, int, float, bool]:
-    """Return the fields that are encoded in the etcd key of an entry in a lock's queue."""
-    # The result is `(slot, weight, capacity, ttl_s, announces)`. `slot` makes the key unique. `weight` is the number of
-    # permits requested, out of `capacity` in total. `announces` says whether clients are notified of changes to the
-    # queue. The argument `start` is the length of the prefix that all keys of the queue share.
+    """Parse the etcd key of an entry in a lock's queue, skipping a prefix of ``start`` bytes. Return a tuple of:
+
+    - a number that makes the key unique
+    - the number of permits requested
+    - the lock's total number of permits
+    - the TTL in seconds
+    - whether clients are notified of changes to the queue
+    """
     capacity, _, rest = key[start:].decode().partition("/")
     fields = rest.split("!")
     if len(fields) != 5 or fields[4] != str(LAYOUT):
@@ -193,8 +196,8 @@ def parse_key(key: bytes, start: int) -> tuple[int, int, int, float, bool]:
 class ClaimQueue:
     """The queue of a lock at one moment, with an entry for each client in order of arrival."""
 
-    # The first `admitted` clients have the lock, and the others wait. If `partial` is true, only the last entries were
-    # read.
+    # The attribute `admitted` is the number of clients at the front of the queue that hold the lock. `partial` is true
+    # if only the tail of the queue was read from etcd.
 
     __slots__ = ("_marked", "_positions", "admitted", "claims", "partial", "revision")
 
@@ -261,11 +264,9 @@ class ClaimQueue:
         return self.admitted < len(self.claims) or self.is_marked(claim)
 
     def is_marked(self, claim: QueuedClaim) -> bool:
-        """Return whether another client tried to get the lock without waiting, and was
-        refused, while ``claim`` held it.
+        """Return whether another client's try-lock has failed because of the lock holder ``claim``.
 
-        ``claim`` is the holder's entry in the lock's queue. A refused client leaves a mark in etcd, to tell the
-        holders that the lock is wanted.
+        A client whose try-lock fails leaves a mark in etcd, to tell the holders that the lock is wanted.
         """
         return claim.token <= self._marked
 
@@ -276,15 +277,15 @@ class ClaimQueue:
         weights = (self.claims[other].weight for other in range(position - 1, -1, -1))
         steps = rule.blockers(weights, claim.weight, claim.capacity)
         if not steps and self.admitted < position and not self.partial:
-            # Clients can disagree on how many permits a semaphore has. By its own count, this client could go ahead.
-            # But an earlier client that assumes fewer permits is still waiting, and must not be overtaken.
+            # While a semaphore is being resized, clients disagree on its size. This request fits the size that its
+            # client assumes. But an earlier request is still waiting under a smaller size, and must not be overtaken.
             first = self.claims[self.admitted]
             return [first, *self.blockers(first)]
         return [self.claims[position - 1 - step] for step in steps]
 
     def fits_without(self, claim: QueuedClaim, blocker: QueuedClaim) -> bool:
-        """Return whether the queue entry ``claim`` gets the lock as soon as the entry ``blocker``
-        has left the lock's queue.
+        """Return whether the lock request ``claim`` could be granted if the request ``blocker``
+        were not in the lock's queue.
         """
         position = self._positions[claim.key]
         others = (one for one in itertools.islice(self.claims, position + 1) if one is not blocker)

@@ -42,8 +42,8 @@ MAX_KEYS = 4096
 
 DELETED_AT_ONCE = 60
 
-# etcd leases are kept in a dict by their TTL. One extra lease serves the keys that record released locks (tombstones).
-# It is kept under -1, which cannot clash with a real TTL.
+# Each etcd lease is looked up by its TTL. This impossible TTL stands for a special lease, which is used only for
+# tombstones: etcd keys that record a lock's release.
 _TOMBSTONE_LEASE_KEY = -1.0
 
 if sys.platform == "linux":
@@ -70,10 +70,9 @@ class EtcdLease:
         self._check_at = 0.0  # This is the earliest time for the next scan of `claims` for expired locks.
 
     def is_fresh(self, ttl_s: float) -> bool:
-        """Return whether a new lock can be attached to this etcd lease without extending the lease first.
+        """Return whether this etcd lease has enough time left to attach a new lock without renewing it first.
 
-        The lease must have at least ``ttl_s`` seconds left, which is how long the lock must last. It must also be
-        recently renewed, with at least 90% of its full length ``self.length_s`` left.
+        Enough means at least ``ttl_s`` seconds, and at least 90% of the lease's full duration.
         """
         return self.end - now() >= max(ttl_s, 0.9 * self.length_s)
 
@@ -121,11 +120,11 @@ class OwnClaim:
         # etcd watch that has silently stopped reporting changes.
         self.list_at = 0.0
         self.seen = 0  # the latest etcd revision at which this client was known to be waiting for the lock
-        # These conditions say that this client's etcd key still exists, and so do the keys that block it. If they all
-        # hold, the client is still waiting, and need not read the lock's whole queue.
+        # Tests that this client's etcd key and the keys of the clients blocking it still exist. If they all pass, the
+        # client is still waiting for the lock, and need not read the whole queue.
         self.waits_if: Sequence[Any] = ()
-        # These are etcd transaction conditions. If they hold after the client ahead in the queue has
-        # left, this client has the lock.
+        # Tests on etcd keys, to be run after a client ahead has left the queue. If they all pass,
+        # this client has got the lock.
         self.admitted_if: Sequence[Any] = ()
         self.watches: dict[bytes, Any] = {}
 
@@ -145,11 +144,10 @@ class LinkState:
         # Threads share this object without a mutex. They only make simple updates, such as setting a dict item,
         # which are atomic in CPython.
         self.space = space
-        # This client's entries in the queues of locks. The dict key is the lock's full name, such as
-        # "lock:invoice", and the entry's id.
+        # Maps (lock name, request id) to this client's entry in that lock's queue.
         self.claims: dict[tuple[str, str], OwnClaim] = {}
-        # These queue entries may or may not exist in etcd, because the request to create them got no reply. Each is
-        # mapped to its slot: the number that makes its etcd key unique.
+        # Lock requests that got no reply, and so may or may not have created a key in etcd. Each maps to the number
+        # that was reserved to make its key unique.
         self.unanswered: dict[tuple[str, str], int] = {}
         self.leases: dict[int, EtcdLease] = {}
         # Locks with the same TTL share one etcd lease. This maps each TTL in seconds to the lease to use for new locks.
@@ -176,7 +174,7 @@ class LinkState:
         """Record that this client has joined a lock's queue in etcd, with an entry attached to the etcd
         ``lease``. Return the new record.
         """
-        # `sent` is the time at which this client sent its request to join the queue.
+        # Count the lock's TTL from `sent`, the time at which the lock request was sent to etcd.
         own = OwnClaim(keys, id, queued, lease)
         own.renew(sent)
         name = keys.turnstile.address, id
@@ -240,8 +238,8 @@ class LinkState:
     def extend(self, leases: Sequence[EtcdLease]) -> Operation[None]:
         """Renew the given etcd leases with one keep-alive request.
 
-        Several locks can share one etcd lease, but each lock has its own deadline in this client. The renewal must not
-        prolong a lock that is past its deadline. So this method first deletes the etcd keys of such locks.
+        Several locks can share one etcd lease. First delete the keys of locks that the client has not renewed in time,
+        so that the shared lease does not keep them alive.
         """
         yield from self._delete_overdue(leases)
         sent = now()

@@ -41,12 +41,13 @@ class TurnstileOperations:
         """Join the queue of a lock. Return a status that says whether this client now holds the lock or has to wait."""
         state, keys = self.state, self.state.keys_of(turnstile)
         own, name = state.own_claim(turnstile, claim.id), (turnstile.address, claim.id)
-        # `resent` is true if an earlier request to join the queue got no reply. etcd may still execute that request.
+        # `resent` is true if this call retries a lock request that got no reply. etcd may still
+        # execute that earlier attempt.
         resent = name in state.unanswered
         slot = own.slot if own else state.unanswered.get(name, -1)
         taken: set[int] = set()
-        # A non-blocking attempt may join the queue only if nobody else has joined since this client last read it.
-        # `seen` is the etcd revision of that read, or 0 before the first one.
+        # The etcd revision at which we last saw the lock available, or 0 at first. A try-lock succeeds only if nobody
+        # else has requested the lock since then, so it never ends up waiting.
         seen = 0
         for _ in range(TRIES):
             sent = now()
@@ -121,7 +122,11 @@ class TurnstileOperations:
         return self._status(own, queued, queue)
 
     def _mark_wanted(self, keys: TurnstileKeys, queue: ClaimQueue, lease: EtcdLease) -> Operation[None]:
-        """Write an etcd key that tells the holders of a lock that another client has tried to acquire it."""
+        """Record in etcd that this client wanted a lock but was refused, so that the holders can release it early.
+
+        ``keys`` are the lock's etcd keys, and ``queue`` lists its holders and waiters. The
+        record expires with ``lease``.
+        """
         # This is called when a non-blocking attempt was refused. Such an attempt leaves no entry in the queue, so write
         # a separate key for the holders to see.
         if queue.admitted and not queue.is_marked(last := queue.claims[queue.admitted - 1]):
@@ -135,8 +140,8 @@ class TurnstileOperations:
             own.renew(at)
             state.unanswered.pop((keys.turnstile.address, claim.id), None)
             return own
-        # The entry in the lock's queue may already be attached to one of this client's etcd leases. That happens if
-        # this client created it, but the reply was lost.
+        # Check whether the lock request's etcd key already uses one of our etcd leases. It does if we created the key
+        # ourselves, but never got the reply.
         lease = state.leases.get(queued.lease)
         if lease is None:
             lease = yield from state.lease(claim.ttl_s)
@@ -161,7 +166,8 @@ class TurnstileOperations:
             return ClaimStatus(State.WAITING, own.token, check_in_s=queue.check_in_s(queued))
         own.admitted = True
         own.wanted = own.wanted or queue.is_wanted(queued)
-        # Start an etcd watch on a held lock only at its first renewal, because most locks are released before then.
+        # A holder watches its lock in etcd, to learn if the lock is lost or others want it. Most locks are released
+        # quickly, so start the watch only once the lease has been renewed.
         if renewed and self.watcher is not None:
             self.watcher.watch_admitted(own, queue)
         return ClaimStatus(State.ADMITTED, own.token, own.wanted)
@@ -181,12 +187,13 @@ class TurnstileOperations:
             note = [put(keys.last_released.key, b"%d" % own.token, own.lease.id)] if own.admitted and own.waited else []
             (reply,) = yield [txn([created_at(key, own.token)], [*note, delete(key)])]
             if note and isinstance(reply, EtcdFull):
-                # etcd's database is full and refuses new data. Retry the deletion alone, without recording the fencing
-                # token of the released lock.
+                # etcd is full, and refused the transaction because `note` writes a key. Retry with only the deletion,
+                # which is enough to release the lock.
                 tried = True
                 (reply,) = yield [txn([created_at(key, own.token)], [delete(key)])]
             if isinstance(reply, Unavailable):
-                # etcd did not execute this delete, so reset the `leaving` flag to its previous value.
+                # `leaving` means that a delete may have reached etcd. This one certainly was not executed, so restore
+                # the flag's earlier value, which is saved in `tried`.
                 own.leaving = tried
             if not state.has_expired(own.lease, reply) and checked(reply).succeeded:
                 state.remove(own)
@@ -197,8 +204,8 @@ class TurnstileOperations:
         try:
             existed = yield from self._add_tombstone(keys, claim_id, tried)
         except EtcdFull:
-            # etcd is full and cannot store a record of the release. At least remove this client from the lock's queue,
-            # so that it does not block others.
+            # etcd is too full to store a tombstone, which would block delayed copies of our lock request. Still remove
+            # the request from the lock's queue, so that it does not hold up other clients.
             yield from self._evict(keys, claim_id)
             raise
         if own is not None:
@@ -210,8 +217,8 @@ class TurnstileOperations:
         queued = queue_of(checked(reply).responses, keys, reply).find(claim_id)
         if queued is None:
             return False
-        # Only delete the entry, and store no tombstone (a record of a release). From a tombstone, the evicted client
-        # would conclude that it had released the lock itself.
+        # Delete the client's key without recording a release. Such a record would make the evicted client believe that
+        # it had released the lock itself, rather than lost it.
         key = KeyRange(queued.key)
         (reply,) = yield [txn([created_at(key, queued.token)], [delete(key)])]
         return bool(checked(reply).succeeded)
@@ -285,8 +292,9 @@ class TurnstileOperations:
             return keys, (keys.base, True), [get(keys.claims), keys.listing[1]]
         alone = own.admitted and claim.weight >= turnstile.capacity
         watched = own.wanted or (now() < own.list_at and self.watcher is not None and self.watcher.is_watching(own))
-        # If possible, read only this client's own etcd key. If every client in a long queue read all entries, the
-        # total cost would be quadratic.
+        # Read only this client's own key if it need not check for waiters. That applies to a sole holder that learns of
+        # waiters by other means, and to a group member that holds no permits. Reading the whole queue from every client
+        # would have quadratic cost.
         if (alone and watched) or (turnstile.announces and not claim.weight):
             return own.keys, (own.key, False), [get(KeyRange(own.key), keys_only=True)]
         # An etcd watch can fail silently, so read the lock's whole queue now, and again in `claim.ttl_s` seconds.
@@ -316,9 +324,12 @@ class TurnstileOperations:
 
 
 def _enter(keys: TurnstileKeys, key: bytes, claim: Claim, lease: EtcdLease, seen: int | None) -> EtcdRequest:
-    """Return the etcd request that adds an entry to the queue of a lock."""
-    # The transaction fails if `key` already exists. It also fails if it arrives late, after the client has released or
-    # canceled this lock request. The key `tombstone` exists in that case.
+    """Return the etcd request that adds an entry to the queue of a lock.
+
+    For a try-lock, ``seen`` is the etcd revision at which the lock was last available. Otherwise it is None.
+    """
+    # The transaction below requires both of these etcd keys to be absent. `own` is the key to create. `tombstone`
+    # exists if the client has already withdrawn this lock request, and stops a delayed copy from taking the lock.
     own, tombstone = KeyRange(key), keys.tombstone(claim.id)
     # Add the entry to the queue only under the conditions `others`. For a blocking attempt, `seen` is None, and all
     # queued clients must agree on the lock's number of permits. For a non-blocking attempt, `seen` is the etcd revision

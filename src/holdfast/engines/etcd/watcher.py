@@ -101,9 +101,8 @@ class ClaimWatcher:
     def _on_deletion_for_first(
         self, own: OwnClaim, blocker: bytes, admitted_if: Sequence[KeyCondition]
     ) -> WatchCallback:
-        # This client is next in line, and `blocker` is the key of the client ahead. When that key is deleted, this
-        # client gets the lock, unless its own key was deleted first. etcd orders events only within one watch, so a
-        # single watch covers both keys.
+        # We are next in line: we get the lock when the etcd key `blocker` is deleted, provided that our own key still
+        # exists. To see which was deleted first, we use one watch for both. etcd does not order events across watches.
         check = self._on_deletion(own, blocker, admitted_if)
 
         def on_events(events: list[WatchEvent] | None) -> None:

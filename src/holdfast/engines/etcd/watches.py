@@ -77,9 +77,9 @@ class KeyWatch:
 
     @property
     def _starts_from_now(self) -> bool:
-        # etcd serves a watch that starts at a past revision from a periodic catch-up loop, which delays events by up to
-        # 100 ms. Waiting clients watch for deletions to learn that a lock is free. So such a watch starts at the
-        # current revision, unless it is being resumed.
+        # A watch for deletions tells a waiter that a lock is free, so it must be fast. Start it at the current
+        # revision, because etcd delays events by up to 100 ms on watches that start in the past. A resumed watch
+        # continues where it stopped.
         return self.deletes_only and self._starts == 1
 
     def on_started(self, revision: int) -> None:
@@ -88,7 +88,7 @@ class KeyWatch:
         # that case, call `self.callback(None)` to tell the watch's owner to read the keys again.
         from_now, restarted = self._starts_from_now, self._starts > 1
         missed = restarted or (from_now and not 0 < revision < self.revision)
-        if missed:  # etcd can silently drop old events (etcd-io/etcd#18089), so trust only those from here on.
+        if missed:  # Earlier events may be lost (etcd-io/etcd#18089), so trust only those after `revision`.
             self.complete_from = revision or MAX_REVISION
         if from_now or not self.revision:
             self.revision = max(self.revision, revision + 1)

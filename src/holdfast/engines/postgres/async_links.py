@@ -28,9 +28,10 @@ T = TypeVar("T")
 
 
 class AsyncPostgresLink:
-    """One client's connections to a PostgreSQL server, shared by the tasks of an event loop."""
+    """One client's connections to a PostgreSQL server, shared by the tasks of an event loop.
 
-    # One connection is for the tasks' calls. A thread reads notifications from a second one.
+    All tasks send their queries on one connection. A background thread receives notifications on a second one.
+    """
 
     lifeline = None
 
@@ -170,10 +171,12 @@ class AsyncPostgresLink:
         self._signals.unwatch(self._channel_of(turnstile))
 
     def _probe(self, channel: str | None, timeout_s: float) -> bool:
-        """Return whether this client's connection goes through a pooler such as PgBouncer."""
-        # This method runs outside the event loop's thread, so the coroutine below is handed to the loop. If `channel`
-        # is given, the coroutine also sends an empty notification there. The caller can then test whether its listening
-        # connection receives notifications.
+        """Return whether this client's connection goes through a pooler such as PgBouncer.
+
+        A pooler can break LISTEN. To let the caller test that, send a NOTIFY on ``channel`` if one is given.
+
+        Do not call this from the event loop's thread, because it blocks until the loop has done the work.
+        """
 
         async def probe() -> bool:
             shared = await self._connected(timeout_s)

@@ -46,7 +46,8 @@ A cleanup scans PostgreSQL's table of locks for obsolete rows, beginning at a gi
 _NOW = "(date_part('epoch', now()) * 1000000)::bigint"
 _HOUR_AGO = f"{_NOW} - 3600000000"
 
-# Locked rows belong to queues that are in use. Skip them, because waiting for them could cause a deadlock.
+# This statement deletes obsolete rows from holdfast's tables. It uses SKIP LOCKED, because waiting for a row that
+# another transaction is using could cause a deadlock.
 SWEEP = Statement(
     "sweep",
     (INT8,),

@@ -43,8 +43,9 @@ _LATE = object()
 
 
 class TurnLock(NamedTuple):
-    """A PostgreSQL advisory lock that a client holds while it is in a lock's queue. The next client in the queue blocks
-    on it, and so wakes when its turn comes.
+    """A PostgreSQL advisory lock that serves to wake the next client in a queue.
+
+    Each queued client holds one, and the client behind it blocks on it. Releasing it wakes just that client.
     """
 
     claim: bytes
@@ -120,8 +121,10 @@ class PostgresConnection:
     # The following methods check and prepare a new connection before its first use.
 
     def _check_server(self, until: float) -> None:
-        """Raise an exception if this server cannot store locks, such as a read-only standby."""
-        # Create holdfast's schema if it is missing.
+        """Raise an exception if this server cannot store locks, such as a read-only standby.
+
+        Otherwise, create or upgrade holdfast's schema as needed.
+        """
         schema = self.target.schema
         facts = (
             "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_is_in_recovery(),"
@@ -217,9 +220,11 @@ class PostgresConnection:
     def send(self, call: Call, waiter: Any, begins: bool) -> None:
         """Send one SQL statement with its parameters (``call``) to PostgreSQL in pipeline mode,
         without waiting for its result.
+
+        ``waiter`` is any tag that the caller chooses. `receive` later returns it together with the result.
+
+        With ``begins``, the statement runs in an explicit READ COMMITTED transaction.
         """
-        # `waiter` is an object by which the caller recognises the result when it arrives. If `begins` is true, the
-        # statement runs in an explicit transaction with the isolation level READ COMMITTED.
         statement = call[0]
         values = [*call[1]]  # psycopg 3.2 accepts a list, but no tuple.
         try:
@@ -278,8 +283,8 @@ class PostgresConnection:
         for result in results:
             if result.status == ERROR:
                 if len(results) > 1:
-                    # Several results mean that the statement was preceded by a BEGIN, so the failed
-                    # transaction is still open.
+                    # A statement on its own gives one result. Several results mean that we sent a BEGIN with it, so a
+                    # failed transaction is still open.
                     self._roll_back()
                 return result
         return results[max(0, len(results) - 2)] if results else self.unknown_outcome("it sent no result")
@@ -308,13 +313,13 @@ class PostgresConnection:
     def exchange(
         self, calls: Sequence[Call], timeout_s: float, begins: bool = False, last: Call | None = None
     ) -> list[Any]:
-        """Send the SQL statements ``calls`` to PostgreSQL in one pipeline, and return their results.
+        """Send the SQL statements ``calls`` to PostgreSQL in one pipeline, and return a list of their results.
 
-        A result that does not arrive in time is replaced by an `OutcomeUnknown` exception. If ``begins`` is true, each
-        statement runs in an explicit transaction.
+        If a result does not arrive in time, the list has an `OutcomeUnknown` error in its place.
 
-        ``last`` is an optional final statement whose result is not waited for. Get that
-        result later from `late_result`.
+        With ``begins``, each statement is wrapped in BEGIN and COMMIT.
+
+        ``last`` is an extra statement to send at the end without waiting. `late_result` returns its result.
         """
         replies: list[Any] = [None] * len(calls)
         missing = len(calls)

@@ -244,7 +244,7 @@ def _is_true(reply: bytes) -> bool:
 
 def _parse_enter(turnstile: Turnstile, reply: bytes) -> ClaimStatus:
     """Parse the reply to a request to join the queue of a lock."""
-    # Raise `Misuse` if the queue is in use with a different capacity.
+    # The reply "C <n>" means that other clients use this lock with n permits, and we specified a different number.
     if reply.startswith(b"C "):
         raise rule.other_capacity(turnstile, int(reply[2:]))
     # Only the first four fields of the reply are needed here. Any further fields tell a waiting client which PostgreSQL
@@ -298,8 +298,8 @@ def _cell_snapshot(rows: Sequence[BinaryRow]) -> CellSnapshot:
         return CellSnapshot()
     head = rows[0]
     return CellSnapshot(
-        # The rows hold one stored record, which consists of a main value and some key-value entries. The main value, if
-        # there is one, is in the first row and has no key.
+        # Each row holds a key (column 3) and its data (column 4). A row without a key holds
+        # `value`, and always comes first.
         value=head.data(4) if head.data(3) is None else None,
         version=head.number_at(0),
         token=head.number_at(1),

@@ -84,7 +84,8 @@ def read_facts(engine: PostgresEngine, timeout_s: float, measure_s: float) -> En
         _schema(queries, target.schema, says)
         clock = clock_offset(lambda: float(queries.rows("SELECT extract(epoch FROM clock_timestamp())")[0][0]))
         trips_s = measure(lambda: queries.rows("SELECT 1"), measure_s / 2)
-        # This query comes last, because some poolers close the connection after it.
+        # Test for a connection pooler after the other checks. The test sends BEGIN, and a pooler that forbids
+        # transactions may then close the connection.
         says["pooler"] = _pooler(queries, pid)
         if says["pooler"] == "statement":
             unread["a lock's calls"] = "the pooler allows no transactions"
@@ -168,7 +169,8 @@ def _time_lock_calls(
     connection: PostgresConnection, engine: PostgresEngine, timeout_s: float, measure_s: float
 ) -> list[float]:
     """Estimate how long the engine takes to acquire and release a free lock."""
-    # To avoid changing any data, time two read-only calls, which take about as long as an acquire and a release.
+    # Really taking a lock would write to the database. So time two reads instead, which take about as long as
+    # acquiring and releasing a lock.
     call = engine.read("holdfast doctor", ()).body
     connection.pg.enter_pipeline_mode()
     connection.fileno = connection.pg.socket

@@ -77,11 +77,10 @@ class PostgresLink:
         raise AssertionError("unreachable")
 
     def _enter(self, request: Request[T], turn: TurnWait, until: float) -> T:
-        """Send ``request``, which adds this client to a lock's queue, and return the result. ``until`` is the deadline.
+        """Send ``request``, which asks for a lock, and return the result by the deadline ``until``.
 
-        If another client holds the lock, this method tries to keep the connection out of the pool, and saves it in
-        ``turn``. That object tracks the calling thread's wait. The saved connection blocks on a PostgreSQL advisory
-        lock until the client ahead leaves the queue.
+        If the caller has to wait for the lock, it normally waits on the connection that sent the request. That
+        connection is then stored in ``turn``, the state of the wait, instead of going back to the pool.
         """
         try:
             with (borrowed := _BorrowedConnection(self._pool, until)) as connection:
@@ -97,10 +96,10 @@ class PostgresLink:
         return self._call(request, until)
 
     def _pass_on(self, request: Request[T], own: PostgresConnection, until: float) -> T:
-        """Send ``request``, which releases a lock, and wake the next client in the queue. ``until`` is the deadline.
+        """Release a lock by sending ``request``, and wake the next waiting client. ``until`` is the deadline.
 
-        ``own`` is the connection to use. The next client is blocked on a PostgreSQL advisory lock, which only
-        this connection can release.
+        ``own`` must be the PostgreSQL connection that asked for the lock, because the next client's query
+        is blocked by that session.
         """
         with _BorrowedConnection(self._pool, until, own) as connection:
             (reply,) = connection.exchange([self._turns.passing_on(request.body, connection)], _left_s(until))
@@ -146,8 +145,10 @@ class PostgresLink:
         self._signals.unwatch(self._channel_of(turnstile))
 
     def _probe(self, channel: str | None, timeout_s: float) -> bool:
-        """Return whether this client's connections go through a pooler such as PgBouncer."""
-        # Also send a notification on `channel`, unless it is None.
+        """Return whether this client's connections go through a pooler such as PgBouncer.
+
+        A pooler can break LISTEN. To let the caller test that, send a NOTIFY on ``channel`` if one is given.
+        """
         until = monotonic() + timeout_s
         with _BorrowedConnection(self._pool, until) as connection:
             if channel is not None:

@@ -47,8 +47,7 @@ def signals_of(payload: str, address: str | None) -> list[Signal]:
     """Parse the ``payload`` of a PostgreSQL NOTIFY message into a list of lock notifications, such
     as "the lock was granted".
     """
-    # If the notification came on the channel that reports changes to one queue, `address` is the address of that queue.
-    # It is '' for notifications sent to this client in particular.
+    # If the NOTIFY channel belongs to one lock, `address` is that lock's name. It is '' on a client's private channel.
     if address:
         return [Signal(model.CHANGED, address)]
     try:
@@ -70,7 +69,8 @@ class PostgresListener:
         self.connected = threading.Event()
         self._connection: PostgresConnection | None = None
         self._inbox = inbox
-        # Maps each notification channel to the address of the lock queue whose changes it reports.
+        # Maps each LISTEN channel to the name of the lock that it reports on. The client's private channel is not about
+        # one particular lock, so it maps to "".
         self._channels: dict[str, str] = {self.channel: ""}
         self._confirmed: set[str] = set()
         self._changed = threading.Condition()

@@ -24,7 +24,7 @@ or a serialization failure.
 
 
 class PostgresReplies:
-    """Parses the results of calls to PostgreSQL, and decides which calls have to be repeated."""
+    """Parses the results of PostgreSQL queries, and decides when to retry a query, for example after a deadlock."""
 
     def __init__(self) -> None:
         self.begins = False

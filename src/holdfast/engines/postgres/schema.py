@@ -182,9 +182,8 @@ def extension(schema: str) -> str:
 
     The script upgrades a schema created by an older version of holdfast. It leaves an up-to-date schema unchanged.
     """
-    # The SQL changes nothing if the current database role does not own the schema, or if other transactions keep the
-    # table locked. The lock_timeout below is shorter than PostgreSQL's deadlock timeout, so that the upgrade gives up
-    # before deadlock detection can abort another client's transaction.
+    # This upgrade is optional. It is skipped if our database role does not own the schema, or if a table stays locked
+    # for 500 ms. Waiting longer could make PostgreSQL detect a deadlock and abort another client's transaction.
     return f"""DO $extension$ BEGIN
   PERFORM pg_catalog.set_config('lock_timeout', '500ms', true);
   PERFORM pg_catalog.pg_advisory_xact_lock({LOCK_KEY});

@@ -57,12 +57,15 @@ class SignalSource:
         self._lock = threading.Lock()
         self._listener: PostgresListener | None = None
         self._poller: SignalPoller | None = None
-        # The ids of the lock requests that the server cancels if this client's LISTEN connection is lost.
+        # With the option `ends_with_connection`, a client loses its locks when its LISTEN connection breaks. This set
+        # holds the ids of the lock requests that would be affected.
         self._tied: set[str] = set()
 
     def listen(self, deliver: Deliver, resync: Callable[[], None], timeout_s: float) -> bool:
-        """Start to receive notifications about locks, and pass them to ``deliver``."""
-        # `resync` is called whenever notifications may have been missed.
+        """Start to receive notifications about locks, and pass them to ``deliver``.
+
+        The callback ``resync`` is called whenever notifications may have been missed.
+        """
         if self.replace_callbacks(deliver, resync):
             return False
         return in_own_thread(functools.partial(self._listen, deliver, resync, timeout_s))
@@ -165,11 +168,10 @@ class SignalSource:
                 )
 
     def note(self, request: Request[Any], outcome: Any) -> None:
-        """Update the set of locks that this client holds or waits for, now that ``request`` has
-        finished with ``outcome``.
+        """Keep track of which locks this client holds or waits for, given a finished ``request`` and its ``outcome``.
 
-        The set is kept only with the option ``ends_with_connection``. With that option, the client loses all its locks
-        when its LISTEN connection breaks. The set says which locks are affected.
+        This matters only with the option ``ends_with_connection``, under which a broken PostgreSQL connection
+        costs the client those locks.
         """
         if self._target.ends_with_connection and request.op in ("enter", "leave"):
             claim = request.body[1][1].decode()

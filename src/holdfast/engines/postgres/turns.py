@@ -90,22 +90,19 @@ class TurnWait:
 
 
 class TurnWaits:
-    """A helper that lets a thread wait in a lock's queue by blocking on a PostgreSQL advisory lock.
+    """Lets a thread wait for a distributed lock by running a PostgreSQL query that blocks until its turn comes.
 
-    The client just ahead in the queue holds that advisory lock, so a release wakes only the next client. The waiting
-    thread reads from the connection directly, so no background thread has to wake it.
+    A release thus wakes only the next client in line.
     """
 
     def __init__(self, pool: PostgresPool) -> None:
         self.deliver: Deliver = lambda signal: None
         self._pool = pool
-        # Only one of this client's threads at a time may block on an advisory lock. This dict is a single slot for
-        # that thread's `TurnWait`, and its only key is "". It is a dict so that threads can claim the slot
-        # atomically, with `setdefault`.
+        # Only one thread per client may wait for a lock in a blocking query. It stores its state here, under the key
+        # "". Threads compete for that key with `dict.setdefault`, which is atomic.
         self._turns: dict[str, TurnWait] = {}
         self._threads = threading.local()
-        # While a thread passes a lock notification to the callback `self.deliver`, this is the thread's id. Otherwise
-        # it is 0. Such a thread is already awake, so there is no need to wake it.
+        # The id of the thread that is currently running the callback `self.deliver`, or 0 if none is.
         self._delivering = 0
         # These connections are busy with an abandoned query: it is still waiting for an advisory lock on the server,
         # although the client has given up.
@@ -123,8 +120,8 @@ class TurnWaits:
         if (nowait, weight, capacity, channel, tied) != (b"f", b"1", b"1", b"", b"f"):
             return None
         if address is None or b":semaphore:" in address:
-            # A `TurnWait` blocks until the one client just ahead leaves, so it suits only locks with a single holder.
-            # Even a semaphore with one permit is ruled out, because it may be resized.
+            # Waiting for just the client ahead works only if a lock has a single holder. A semaphore can have several.
+            # Even one with a single permit may be given more later.
             return None
         turn = TurnWait()
         return turn if self._turns.setdefault("", turn) is turn else None
@@ -133,15 +130,13 @@ class TurnWaits:
         address, claim, _, _, ttl, _, _, inbox, _, owner, payload = call[1]
         calls: list[Call] = [(ENTER_IN_TURN, (address, claim, ttl, inbox, owner, payload))]
         if connection.turn is not None:
-            # A connection may hold only one PostgreSQL advisory lock at a time, so first release the one left
-            # from an earlier lock request. That is safe: advisory locks only serve to wake waiters, and do
-            # not decide who holds a lock.
+            # This connection still holds an advisory lock from an earlier request, and we allow only one per
+            # connection. Releasing it early is safe, because it only serves to wake a waiting client.
             calls.insert(0, release_turn_lock(connection))
         reply = connection.exchange(calls, timeout_s, last=(AWAIT_TURN, (address, b"%d" % (WAIT_S * 1000))))[-1]
         if not _waits_for_turn(_text(reply)) and not connection.closed:
-            # This client does not have to wait, or the request failed. But we sent the waiting query `AWAIT_TURN`
-            # along with the request, before we knew that. Discard its result now, or the connection's next user
-            # would receive it by mistake.
+            # We have already sent the query that waits for the lock, but it turns out that there is nothing to wait
+            # for. Discard that query's result, or the connection's next user would receive it.
             connection.finish(UNLOCK_S)
         return reply
 
@@ -163,14 +158,12 @@ class TurnWaits:
                 if self._pool.closed:
                     self._discard_busy()
 
-    # The following methods are used when this client leaves a lock's queue.
-
     def take_holder(self, call: Call) -> PostgresConnection | None:
         claim = call[1][1]
         turn = self._turns.get("")
         if turn is not None and turn.claim == claim and turn.reader is None:
-            # `turn` holds the state for waiting on a lock request that is now being withdrawn. The thread that waits
-            # normally discards that state. No thread has started waiting, so discard it here.
+            # This client is giving up its lock request before any thread has begun to wait for the lock. Normally the
+            # waiting thread cleans up afterwards. There is none, so clean up here.
             self.forget(turn)
         for connection in self._pool:
             if connection.turn is not None and connection.turn.claim == claim:
@@ -185,8 +178,8 @@ class TurnWaits:
         connection.turn = None
         return PASS_ON, (*call[1], lock.queue, lock.token)
 
-    # The next four methods implement `SignalReading`: a thread that waits for a lock receives its
-    # wake-up directly from PostgreSQL.
+    # A thread that waits for a lock uses the next four methods to read PostgreSQL's answer itself, without
+    # help from a background thread.
 
     def begin(self, reader: object) -> bool:
         self._threads.waits = True
@@ -217,9 +210,8 @@ class TurnWaits:
         if result is not None and turn is not None and connection is not None:
             turn.connection = None
             self._pool.give_back(connection)
-            # The blocking query has returned, so tell the waiting thread whether it got the lock. If it did not, for
-            # example after a timeout, send `NUDGE`, which means "ask the server again". The thread then goes on
-            # waiting through LISTEN/NOTIFY.
+            # The query that waited for the lock has returned, so report its result. If the lock was not granted, report
+            # `NUDGE`, which tells the waiting thread to ask the server again.
             self._delivering = threading.get_ident()
             try:
                 for kind in _SIGNALS.get(_text(result), (model.NUDGE,)):
@@ -228,15 +220,15 @@ class TurnWaits:
                 self._delivering = 0
 
     def interrupt(self) -> None:
-        # Wake the waiting thread, except when it calls this method itself while delivering a notification. A
-        # call from a signal handler in that thread still needs the wake-up. Python would otherwise go back to
-        # waiting when the handler returns.
+        # A thread that is delivering a notification is awake, so it need not wake itself.
         if threading.get_ident() != self._delivering:
+            # Wake the thread that waits for a lock. A signal handler in that same thread needs this too, because
+            # Python resumes the wait after the handler returns.
             with contextlib.suppress(OSError):  # the socket's buffer is full, so the thread wakes anyway
                 self._wake_sender.send(b"\0")
 
-    # The following methods manage busy connections. Such a connection cannot return to the pool yet, because its query
-    # for a PostgreSQL advisory lock is still blocked on the server.
+    # When a client gives up waiting for a lock, its query may still be blocked on the server. The connection counts as
+    # "busy" until that query returns, and cannot be reused.
 
     @property
     def is_busy(self) -> bool:
@@ -265,9 +257,9 @@ class TurnWaits:
 
 
 def _waits_for_turn(reply: bytes) -> bool:
-    """Return whether this client should wait for its turn by blocking on a PostgreSQL advisory lock.
+    """Return whether this client should wait for a lock in a blocking PostgreSQL query.
 
-    ``reply`` is the result of the SQL function ``enter_in_turn``, which has just added the client to a queue.
+    ``reply`` is the server's answer to the client's request for the lock.
     """
     return reply.split()[5:] not in ([], [b"0"])
 

@@ -44,11 +44,10 @@ The second attempt also waits for slow servers. With their replies, one value ma
 
 
 def read(size: int, keys: bytes, wanted: Sequence[str] | None, with_value: bool = True) -> Operation[CellSnapshot]:
-    """Read a replicated record from a majority of the Redis servers. A record has one main value and any
-    number of key-value entries.
+    """Read a replicated record from a majority of the Redis servers. ``size`` is the number of servers.
 
-    ``size`` is the number of servers. ``keys`` holds the record's encoded Redis keys. ``wanted`` names the entries to
-    read, or is None for all of them. If ``with_value`` is false, the main value is left out.
+    A record consists of a value and a dictionary, and ``keys`` says where Redis stores them. ``with_value`` says
+    whether to read the value. ``wanted`` lists the dictionary keys to read, or is None for all.
     """
     args = [b"all"] if wanted is None else [b"keys", *(key.encode() for key in wanted)]
     body = cells.call_of(scripts.READ, keys, [b"1" if with_value else b"0", *args])
@@ -94,17 +93,16 @@ def _known(replies: Replies) -> dict[int, Sequence[Any]]:
 
 def _age_key(reply: Sequence[Any]) -> tuple[int, int, int, int, bytes]:
     at, within, version, op = cells.stamp_of(reply[1:5])
-    # reply[5] is 1 if the value was deleted, else 0. So of two replies with the same version, the
-    # deletion sorts as the newer one.
+    # `reply[5]` is 1 if this Redis server reports the value as deleted, else 0. When sorting the servers' replies, a
+    # deletion thus wins a tie between equal versions.
     return at, within, version, reply[5], op
 
 
 def _snapshot(reply: Sequence[Any], fenced: Sequence[Any]) -> CellSnapshot:
-    """Build the result of reading a value that is replicated on several Redis servers.
+    """Combine the replies of two Redis servers into the result of reading a replicated value.
 
-    Both arguments are replies from those servers. The data and its version come from ``reply``. Each reply also names
-    the lock holder that may write, with its fencing token. That information comes from ``fenced``, which must be the
-    reply with the highest token.
+    ``reply`` supplies the data. ``fenced`` is the reply with the highest fencing token, and supplies the latest lock
+    holder. The two can differ, because some servers may not know that holder yet.
     """
     if reply[5] or reply[3] == b"0":
         return CellSnapshot()
@@ -114,11 +112,13 @@ def _snapshot(reply: Sequence[Any], fenced: Sequence[Any]) -> CellSnapshot:
 
 
 def _write_back(size: int, keys: bytes, has: Sequence[int], stamp: cells.Stamp) -> Operation[bool]:
-    """Copy the newest version of a replicated value to the Redis servers that lack it (read repair). Return whether a
+    """Do read repair: copy one version of a replicated value to the Redis servers that lack it. Return whether a
     majority has it afterwards.
 
-    ``size`` is the number of servers, and ``keys`` holds the value's encoded Redis keys. ``stamp`` identifies the
-    version. The list ``has`` names the servers that already store it.
+    - ``size``: the number of servers.
+    - ``keys``: where Redis stores the value.
+    - ``has``: the servers that already have the version.
+    - ``stamp``: the version to copy.
     """
     content = yield from cells.content_of(size, keys, has, stamp)
     if content is None:

@@ -85,20 +85,20 @@ def _script(body: str) -> Script:
     return Script(LAYOUT_LINE, NODE, _CELL, body)
 
 
-# The scripts below work on a cell: a stored value that only a lock's holder may write. Each runs on one Redis server.
-# Except in READ, the first four arguments always identify the writer, and are not listed again below:
+# Each script below runs on one Redis server, and works on a value that only a lock's holder may write.
+# Except in READ, the first four arguments identify that holder:
 #   1. the name of the lock
 #   2. the holder's fencing token
 #   3. the id of the holder's lock request
-#   4. the number of the holder's write session, which goes up each time the holder opens the cell for writing
+#   4. a counter that breaks ties between equal tokens
 
-# This script makes a lock holder the only writer of a stored value. It records the holder's fencing token, so that
-# earlier holders can no longer write. The reply is a list:
-#   1. the outcome: 1 for success, 0 if a later holder has taken over, 2 if the value belongs to another lock
-#   2. the fencing token that may write now
-#   3-6. the last write: its fencing token, session number, version number and id
-#   7. 0 if this server may have lost the value, otherwise 1
-#   8. the value itself or, for outcome 2, the name of the other lock
+# This script stores a lock holder's fencing token with a value, so that earlier holders can no longer write it.
+# The reply is a list:
+#   1. 1 for success, 0 if a later holder has taken over, 2 if a different lock protects the value
+#   2. the fencing token that is stored now
+#   3-6. the value's version, in four fields
+#   7. 0 if this server has lost data that may have included the value, else 1
+#   8. the value, or the name of that different lock
 RAISE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return {2, token, at, within, version, '', 1, turnstile} end
 local accepted = same or newer()
@@ -107,10 +107,10 @@ return {accepted and 1 or 0, accepted and ARGV[2] or token, at, within, version,
   accepted and value()}
 """)
 
-# This script gives a stored value a new version number when a new lock holder becomes its writer. It returns 1 on
-# success, and 0 if this server's copy is not the one that the writer expects. Its arguments are:
-#   1-4. the identity of the new writer
-#   5-8. the identity of the write that produced the expected copy
+# A new lock holder runs this script before it writes a replicated value. The script is a compare-and-set on the
+# value's version, and leaves the data unchanged. It returns 1 on success, else 0. The arguments are:
+#   1-4. the lock holder
+#   5-8. the expected version
 #   9. the new version number
 COMMIT = _script(r"""
 if not same then return 0 end
@@ -121,30 +121,19 @@ call('HDEL', meta, 'op', 'applied')
 return 1
 """)
 
-# This script returns a whole record, for copying it to another server. A record has an optional main value and any
-# number of key-value entries. A lock holder must register before it writes, and its registrations are numbered.
-# The reply is a list. It starts with the last write:
-#   1-2. the writer's fencing token and registration number
-#   3-4. the version number and the id of the write
-#   5. which of its updates to entries took effect
-# Then comes the main value:
-#   6-7. 1 if there is a value, and the value itself
-# Then comes the lock holder that may write now:
-#   8-11. its lock's name, fencing token, lock request id and registration number
-# The last item is the list of entries.
+# This script returns all the data and metadata of a replicated record, for copying it to another Redis server.
+# `CellContent.of` parses the reply.
 DUMP = _script(r"""
 local content = value()
 return {at, within, version, op or '', applied or '', content and 1 or 0, content or '',
   turnstile or '', token or '0', claim or '', opening or '0', call('HGETALL', entries)}
 """)
 
-# This script overwrites a record with a copy from another server, and returns 1 on success. A record has an optional
-# main value and any number of key-value entries. The arguments are:
-#   - the writer's lock name, fencing token and lock request id, and how many times it has registered as the writer
-#   - the version number
-#   - the main value, followed by '1', or by '0' if the record has no main value
-#   - the id and the result of the last write, for answering a retry of that write
-#   - the entries
+# This script overwrites a replicated record with a copy from another Redis server, and returns 1 on success.
+# The arguments are:
+#   1-4. the lock holder that is writing
+#   5. the version number
+#   6 and up. the copy, as encoded by `CellContent.body`
 RESTORE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return 0 end
 if not same and not newer() then return 0 end
@@ -152,9 +141,9 @@ if at == ARGV[2] and within == ARGV[4] and tonumber(version) >= tonumber(ARGV[5]
 return copy(ARGV[2], ARGV[4], 5)
 """)
 
-# This script does read repair: it stores a copy of a replicated value that was read from another server. The arguments
-# give the copy's writer, version and content. The script returns 1 if this server has the copy afterwards. It refuses
-# the copy if a later writer has taken over, because that writer may have started from different content.
+# This script does read repair: it stores a copy of a value from another Redis server, and returns 1 if this server
+# is then up to date. It refuses if a newer lock holder has taken over the value, since the copy could conflict
+# with what that holder read.
 WRITE_BACK = _script(r"""
 local function later(token, opening)
   local ahead = tonumber(token) - tonumber(ARGV[5])
@@ -170,15 +159,14 @@ if not stands or later(at, within) or (token and later(token, opening)) then ret
 return copy(ARGV[5], ARGV[6], 7)
 """)
 
-# This script updates a record, which has one main value and any number of key-value entries. The arguments are:
-#   - four that identify the writer
-#   - the version that the writer expects to find, and a unique id for this write
-#   - a flag that says whether to replace the main value, and the new value
-#   - the updates to the entries
-# The reply is {outcome, stored fencing token, version, which updates took effect}. The outcome is one of these codes:
-#   0: refused, because another client has become the writer
-#   1: success
-#   3: refused, because this server has missed an earlier write (this script does not use code 2)
+# This script updates a lock-protected record, which consists of a value and a dictionary. The arguments are:
+#   1-4. the lock holder that is writing
+#   5. the expected version
+#   6. a unique id, so that a retry is not applied twice
+#   7-8. whether to replace the value, and the new value
+#   9 and up. the updates to the dictionary
+# The reply is {outcome, stored fencing token, version, a success flag for each update}. The outcome is 1 for success,
+# 0 if another holder has taken over, or 3 if this server has missed an earlier write.
 PUT = _script(r"""
 if not same then
   local missed_it = not dropped and (not turnstile or turnstile == ARGV[1]) and newer()
@@ -206,16 +194,15 @@ call('HSET', meta, 'op', ARGV[6], 'applied', applied)
 return {1, token, tostring(version), applied}
 """)
 
-# This script reads a record, which has one main value and any number of key-value entries. If the first argument is
-# '1', the main value is included. The next is 'all' for all entries, or 'keys' followed by the keys to read.
+# This script reads a lock-protected record, which consists of a value and a dictionary. The arguments are:
+#   1. '1' to read the value
+#   2. 'all' to read the whole dictionary, or 'keys' followed by the keys to read
 # The reply is a list:
-#   1. 0 if this server may have lost the record, otherwise 1
-#   2-3. who wrote the current data: its fencing token, and how many times it had registered as the writer
-#   4-5. the version number and the id of that write
+#   1. 0 if this server may have lost the record, else 1
+#   2-5. the record's version, in four fields
 #   6. 1 if the record was deleted
-#   7-8. who may write now, possibly a later lock holder: its fencing token and lock request id
-#   9-10. the main value and the entries
-# A lock holder must register before it writes, and can register more than once with the same token.
+#   7-8. the fencing token and request id of the latest lock holder
+#   9-10. the value and the dictionary
 READ = Script(
     LAYOUT_LINE,
     NODE,
@@ -238,8 +225,8 @@ return {stands and 1 or 0, at, within, version, op or '', dropped and 1 or 0, to
 """,
 )
 
-# This script deletes a cell (a value that only a lock's holder may write), and returns whether it existed. The cell's
-# version is kept for a day, so that a server that missed the deletion cannot bring the content back.
+# This script deletes a replicated value on one Redis server, and returns whether it existed. It leaves a tombstone for
+# a day. Otherwise read repair could restore the value from a server that missed the deletion.
 DROP = _script(r"""
 if not found[5] and not token then return 0 end
 call('DEL', meta, entries)

@@ -69,17 +69,15 @@ class CellPut(NamedTuple):
 
 
 def call_of(script: Script, keys: bytes, args: Sequence[bytes]) -> ScriptCall:
-    """Build the Redis command that runs the Lua ``script`` with the arguments ``args``, to
-    read or write a stored value.
+    """Build the Redis command that runs the Lua ``script`` with ``args``, to read or write a replicated value.
 
-    ``keys`` holds the script's four Redis keys, already encoded. They name the server's status in the quorum, the
-    counters for fencing tokens, the value, and any key-value pairs saved with the value.
+    ``keys`` holds the four Redis keys that the script uses, already encoded in Redis's wire format.
     """
     return ScriptCall(script, 5 + len(args), bulk("4") + keys + b"".join(map(bulk, args)))
 
 
 def fence_of(fence: Fence) -> list[bytes]:
-    """Encode a `Fence`, a client's permission to write a cell (a stored value), as arguments for a Redis Lua script."""
+    """Encode a lock holder's identity and fencing token (``fence``) as arguments for a Redis Lua script."""
     return [fence.turnstile.encode(), b"%d" % fence.token, fence.claim.encode(), b"%d" % fence.opening]
 
 
@@ -106,14 +104,11 @@ def _nodes_with(replies: Replies, outcome: int) -> list[int]:
 
 
 class ChosenCopy:
-    """The copy of a replicated value that a new writer has chosen as its starting point.
+    """Remembers which copy of a replicated value a new lock holder has accepted as the current one.
 
-    The servers may have different copies, so a new writer compares them and picks the newest. The attribute ``content``
-    is the data of that copy, and ``newest`` is its version.
+    The servers' copies may differ, so the holder picks the newest before it writes. ``content`` is that copy's data,
+    and ``newest`` is its version.
     """
-
-    # If `open_cell` is retried, it must choose the same copy again. Its first attempt may already have overwritten
-    # other copies with the chosen one.
 
     __slots__ = ("content", "newest")
 
@@ -123,17 +118,15 @@ class ChosenCopy:
 
 
 def open_cell(size: int, keys: bytes, fence: Fence, choice: ChosenCopy) -> Operation[CellReply]:
-    """Make the caller the only client that may write a replicated value. Return a reply that
-    contains the current value.
+    """Make the caller the only client that may write a replicated value. Return a reply with
+    the newest copy of the value.
 
-    A majority of the Redis servers must agree, and ``size`` is their total number. ``keys`` holds the value's encoded
-    Redis keys. ``fence`` identifies the caller by its lock and fencing token.
-
-    If the servers have different versions, this function picks the newest. ``choice`` is an object in which it
-    remembers that pick. Pass an empty one on the first attempt, and the same one on each retry.
+    - ``size``: the number of Redis servers. A majority must agree.
+    - ``keys``: where Redis stores the value.
+    - ``fence``: the caller's lock and fencing token.
+    - ``choice``: records which copy was picked. Pass the same object on a retry, because the first attempt may already
+      have overwritten other copies.
     """
-    # The first step is to store the caller's fencing token on a majority of the servers. From then on, those servers
-    # reject writes from earlier lock holders.
 
     def raised(replies: Replies) -> list[int]:
         return [node for node in _nodes_with(replies, 1) if replies[node][6] == 1]
@@ -145,6 +138,7 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: ChosenCopy) -> Opera
             count_answers(replies) >= majority(size) or None not in replies
         )
 
+    # Store the caller's fencing token on the Redis servers, so that they reject writes from earlier lock holders.
     replies = yield QuorumRound(everywhere(size, call_of(scripts.RAISE, keys, fence_of(fence))), enough)
     check(replies, "open")
     for node in _nodes_with(replies, 2):
@@ -161,8 +155,8 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: ChosenCopy) -> Opera
     if begun := newest[:2] == (fence.token, fence.opening):
         version = newest[2]
     else:
-        # The servers may have different versions of the value, so pick the newest. If this function is being retried,
-        # keep the first attempt's pick, because it may already have been copied to some servers.
+        # Continue from the newest version that any server has. A retry must stick to the first attempt's choice,
+        # because that attempt may already have overwritten the other versions.
         newest = choice.newest = choice.newest or newest
         version = newest[2] + 1
     has = [node for node, stamp in stamps.items() if stamp == newest]
@@ -181,10 +175,10 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: ChosenCopy) -> Opera
 
 
 def stamp_of(parts: Sequence[bytes]) -> Stamp:
-    """Convert four fields of a Redis reply into a tuple that identifies one version of a replicated value.
+    """Parse the version of a replicated value from a Redis reply. Return a tuple that is greater for newer versions.
 
-    A newer version gives a greater tuple. The fields in ``parts`` are the writer's fencing token, a counter that orders
-    the writer's sessions under that token, the version number, and the id of the write.
+    ``parts`` holds the writer's fencing token, a counter that breaks ties between equal tokens, the version
+    number, and the id of the write.
     """
     at, within, version, op = parts
     return int(at), int(within), int(version), op
@@ -193,16 +187,18 @@ def stamp_of(parts: Sequence[bytes]) -> Stamp:
 def _commit(
     size: int, keys: bytes, fence: Fence, newest: Stamp, version: int, lacks: Sequence[int], content: CellContent | None
 ) -> Operation[None]:
-    """Make sure that a majority of the Redis servers has the latest copy of a replicated value. A new lock holder does
-    this before it starts writing.
+    """Store the newest copy of a replicated value on a majority of the Redis servers, under a new
+    lock holder's fencing token.
 
-    The servers store the copy as if the new holder had written it. It then outranks any unfinished
-    write by an earlier holder.
+    Unfinished writes by earlier holders have lower tokens, so they can no longer replace that copy.
 
-    - ``size`` is the number of servers, and ``keys`` holds the value's encoded Redis keys.
-    - ``fence`` has the new holder's fencing token.
-    - ``newest`` is the version that the latest copy has now, and ``version`` is the number that it gets.
-    - ``lacks`` lists the servers that do not have the copy, and ``content`` is the data to send them.
+    - ``size``: the number of servers.
+    - ``keys``: where Redis stores the value.
+    - ``fence``: the new holder's lock and token.
+    - ``newest``: the copy's old version.
+    - ``version``: its new version number.
+    - ``lacks``: the servers that do not have the copy yet.
+    - ``content``: the data to send to those servers.
     """
     at, within, before, op = newest
     commit = call_of(scripts.COMMIT, keys, [*fence_of(fence), b"%d" % at, b"%d" % within, b"%d" % before, op,
@@ -224,11 +220,7 @@ def _commit(
 
 
 class CellContent(NamedTuple):
-    """One Redis server's copy of a replicated record.
-
-    The record's data is a main ``value`` and some key-value ``entries``. ``stamp`` identifies the version of that data.
-    ``fence`` identifies the lock holder that may write the record.
-    """
+    """One Redis server's copy of a replicated record: its data, its version, and the lock holder that may write it."""
 
     stamp: Stamp
     applied: bytes
@@ -250,21 +242,21 @@ class CellContent(NamedTuple):
         return cls(stamp_of(dump[:4]), applied, value if has_value else None, fence, entries)
 
     def body(self, *, op: bool) -> list[bytes]:
-        """Encode this copy of a cell (a stored value with key-value entries) as arguments for the Lua script that
-        writes it to another Redis server.
+        """Encode this replicated record as Lua script arguments, for copying it to a Redis server that lacks it.
+
+        With ``op``, include the id and the result of the last write, so that the server can answer a retry of it.
         """
-        # `op` says whether to include the id and the result of the cell's most recent write operation. If it is false,
-        # empty strings take their place.
         last = (self.stamp[3], self.applied) if op else (b"", b"")
         return [self.value or b"", b"0" if self.value is None else b"1", *last, *self.entries]
 
 
 def content_of(size: int, keys: bytes, has: Sequence[int], stamp: Stamp) -> Operation[CellContent | None]:
-    """Fetch one specific version of a replicated value. Return its content, or None if no server supplies it.
+    """Fetch one version of a replicated value from Redis. Return its content, or None if no server supplies it.
 
-    ``stamp`` identifies the version. ``has`` lists the Redis servers that are known to have it, and only
-    those are asked. ``size`` is the total number of servers. ``keys`` holds the encoded Redis keys of the
-    value and its related data.
+    - ``size``: the number of Redis servers.
+    - ``keys``: where Redis stores the value.
+    - ``has``: the servers to ask.
+    - ``stamp``: the version to fetch.
     """
 
     def copies(replies: Replies) -> list[CellContent]:
@@ -332,13 +324,14 @@ def _partly(replies: Replies, done: int) -> OutcomeUnknown | None:
 def _catch_up(
     size: int, keys: bytes, put: CellPut, version: int, done: Sequence[int], behind: Sequence[int]
 ) -> Operation[list[int]]:
-    """Send a full copy of a replicated value to the Redis servers that missed a write. Return the
-    servers that confirmed the copy.
+    """Copy a replicated value to the Redis servers that missed a write. Return those that confirmed the copy.
 
-    - ``size`` is the number of servers, and ``keys`` holds the value's encoded Redis keys.
-    - ``put`` is the latest write request, and ``version`` is the version number that it produced.
-    - ``done`` lists the servers that have applied that write. One of them supplies the copy.
-    - ``behind`` lists the servers that need the copy.
+    - ``size``: the number of servers.
+    - ``keys``: where Redis stores the value.
+    - ``put``: the write that was missed.
+    - ``version``: the value's version number after that write.
+    - ``done``: the servers to copy from.
+    - ``behind``: the servers to copy to.
     """
     fence = put.fence
     content = yield from content_of(size, keys, done, (fence.token, fence.opening, version, put.op_id.encode()))

@@ -71,10 +71,10 @@ class QuorumOperation(Generic[T]):
     __slots__ = ("claim_id", "start")
 
     def __init__(self, start: Callable[[QuorumNodes], Operation[T]], claim_id: str = "") -> None:
-        # Calling `start` begins the operation. It returns a generator that yields the requests to send.
+        # `start` is a generator function. Its generator yields the requests to send to the Redis servers.
         self.start = start
-        # The id of the lock request that this operation works on, if any. Operations with the same id run one at a
-        # time, because one could undo the work of another.
+        # `claim_id` identifies one attempt to get a lock, or is empty. Operations with the same id, such as acquiring
+        # and releasing, run one at a time. Otherwise one could undo the other.
         self.claim_id = claim_id
 
 

@@ -20,8 +20,8 @@ from .nodes import NODE_KEYS
 
 NEEDS = (*needed_commands(CHANNEL), ("INFO",), ("CONFIG", "GET", "*append*"))
 
-# This script call only measures response times, so we deliberately make the script return early. The script expects the
-# server's `run_id` as its last argument, and does nothing if that is wrong. We pass "holdfast doctor" there.
+# A harmless Lua script call for measuring a Redis server's response time. Its last argument is deliberately invalid, so
+# the script returns at once and does nothing.
 CALL = ScriptCall(
     scripts.SCAN, 7, bulk("2") + NODE_KEYS + b"".join(map(bulk, ("0", "", "0", "holdfast doctor")))
 ).by_sha()

@@ -36,10 +36,10 @@ class OneAtATime:
         self._changed = threading.Condition()
 
     def enter(self, claim_id: str, timeout_s: float) -> bool:
-        """Wait until no other thread is sending requests for ``claim_id`` (one attempt to acquire a lock), and then
-        give the calling thread the sole right to do so.
+        """Wait until no other thread is working on the lock request ``claim_id``, then reserve it for this thread.
+
+        Return False if it is still in use after ``timeout_s`` seconds.
         """
-        # Return False if another thread's operation is still running after `timeout_s` seconds.
         with self._changed:
             if not self._changed.wait_for(lambda: claim_id not in self._running, timeout_s):
                 return False

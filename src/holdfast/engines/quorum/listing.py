@@ -48,9 +48,10 @@ def _is_complete(replies: Replies) -> bool:
 
 
 def look(size: int, turnstile: Turnstile, body: Any) -> Operation[Snapshot]:
-    """Return the holder and the waiters of the lock ``turnstile``, according to a majority of the Redis servers.
+    """Return the holder and the waiters of a lock, according to a majority of the Redis servers.
 
-    ``size`` is the number of servers. ``body`` is the query to send to each of them.
+    ``size`` is the number of servers, and ``turnstile`` identifies the lock. ``body`` is the Redis command that asks
+    one server for the lock's holder and waiters.
     """
 
     def enough(replies: Replies) -> bool:
@@ -108,8 +109,8 @@ def list_page(
     """List the locks that are in use and whose names start with ``prefix``. Return one page of that list,
     beginning at the cursor ``start``.
     """
-    # The names of all locks are cached between pages. Use a local variable, because a concurrent listing may replace
-    # the cache.
+    # The first page fetches the names of all locks and caches them in `nodes.listed`. Read that cache only once,
+    # because a concurrent listing may replace it.
     names = nodes.listed
     # `start` is '' for the first page. For a later page, it is the `next` attribute of the previous page.
     if not start or not names:

@@ -162,15 +162,16 @@ class QuorumNodes(NodeGroup[int]):
         self.majority = majority(self.size)
         self.targets = dict(enumerate(targets))
         self.generations = dict.fromkeys(range(self.size), 0)
-        # Whether a majority of the nodes has ever answered. Once it has, a misconfigured node is treated as being down
-        # instead of causing an error.
+        # Whether a majority of the Redis servers has ever answered. Until then, a misconfigured server raises an error.
+        # Afterwards it merely counts as down.
         self.has_served = False
         self.announced_ms = 0.0
         self.any_sits_out = False
         self.listed: list[str] = []  # While locks are being listed page by page, this caches the names of all of them.
         self._readmit_at = 0.0
 
-    # The following methods are hooks for the code that manages the connections to the Redis servers.
+    # The connection code calls the following methods to ask how to send requests, and to
+    # report events such as a timeout.
 
     def script_suffix(self, identity: ServerIdentity) -> Sequence[bytes]:
         if not identity.is_synced:
@@ -237,13 +238,11 @@ class QuorumNodes(NodeGroup[int]):
     def with_readmission(
         self, start: Callable[[QuorumNodes], Operation[T]], is_late: Callable[[], bool]
     ) -> Operation[T]:
-        """Run an operation on the Redis quorum, and return its result. The function ``start`` creates the operation.
+        """Run the generator ``start(self)``, which sends requests to a quorum of Redis servers, and return its result.
 
-        A server that has lost its data is excluded from the quorum for a while. Before the operation, this method
-        tries to readmit such servers.
-
-        If the operation fails while a server is still excluded, the method tries to readmit it again, and repeats the
-        operation once. There is no retry if ``is_late()`` reports that time has run out.
+        Servers that have lost their data are left out of the quorum for a while. This method first tries to
+        bring them back. If the requests fail while one is still left out, it does both steps once more,
+        unless ``is_late()`` is true.
         """
         if self._may_readmit():
             yield from self.readmit()
@@ -256,8 +255,8 @@ class QuorumNodes(NodeGroup[int]):
         yield from self.readmit()
         outcome = yield from start(self)
         if may_be_done and isinstance(outcome, CellReply) and not outcome.accepted:
-            # The repeated request was refused, but the first attempt may have been executed, so
-            # mark the reply as uncertain.
+            # The servers refused our retry of a write. But the first try had an unknown outcome and may have succeeded,
+            # so mark the refusal as uncertain.
             return cast(T, outcome._replace(unsure=True))
         return outcome
 
@@ -265,19 +264,20 @@ class QuorumNodes(NodeGroup[int]):
         return self.any_sits_out and self.now() >= self._readmit_at
 
     def readmit(self) -> Operation[None]:
-        """Let Redis servers that have lost their data count towards a majority again.
+        """Let Redis servers that have lost their data take part in granting locks again.
 
-        A server is readmitted only after every lease that it may have forgotten has expired.
+        Such a server no longer knows which locks it had granted. It may rejoin only once all
+        those locks must have expired.
         """
         self.any_sits_out = False
         self._readmit_at = self.now() + READMIT_EVERY_S
         yield from readmission.readmit(self.size, READMISSION, self.announced_ms)
 
     def announce(self, ttl_ms: float) -> Operation[None]:
-        """Tell the Redis servers that this client uses leases of up to ``ttl_ms`` milliseconds.
+        """Tell the Redis servers that this client takes locks with a TTL of up to ``ttl_ms`` milliseconds.
 
-        They need this because a server that loses its data must stay out of the quorum until every lease that it may
-        have forgotten has expired.
+        A server that loses its data could grant a held lock a second time. So it must wait for the longest announced
+        TTL before it grants locks again.
         """
         if ttl_ms > self.announced_ms:
             yield from run_on_majority("enter", self.size, node_call(scripts.ANNOUNCE, bulk(repr(ttl_ms))))
@@ -288,7 +288,7 @@ def node_call(script: Script, *args: bytes) -> ScriptCall:
     """Build a request that runs the Lua ``script`` with ``args``. Use this for scripts that work on a Redis server as a
     whole, rather than on one lock.
     """
-    # The arguments are already encoded.
+    # Each item of `args` is already in Redis's wire format, so the items can simply be joined.
     return ScriptCall(script, 3 + len(args), _TWO + NODE_KEYS + b"".join(args))
 
 

@@ -83,7 +83,7 @@ often."""
 
 
 class ClaimRequests(Protocol):
-    """The set of requests that one attempt to acquire a quorum lock can send to each of the Redis servers."""
+    """The Redis commands for one attempt to acquire a lock on a majority of several servers."""
 
     @property
     def take(self) -> Any:
@@ -101,23 +101,27 @@ class ClaimRequests(Protocol):
 
     @property
     def undo(self) -> Any:
-        """The request that undoes this attempt on one server, by releasing the lock if that server granted it.
+        """The request that cleans up after a failed attempt to get a lock from a majority of the Redis servers.
 
-        It does not affect later attempts to acquire the lock.
+        A server that granted the lock to that attempt releases it. If the request arrives late, it does not release a
+        lock from a later attempt.
         """
         ...
 
     def mark(self, number: int) -> Any:
-        """Return the request that makes one Redis server store ``number`` as the fencing token of this
-        attempt to acquire the lock.
+        """Return the request that sets a lock's fencing token to ``number`` on a Redis server.
+
+        It is needed when several servers have granted the lock with different tokens. The reply is 1 on success, or 0
+        if the client no longer holds the lock on that server.
         """
-        # The server replies 1 if it has stored the fencing token `number`. It replies 0 if this attempt no longer
-        # holds the lock on that server.
         ...
 
 
 def granted(replies: Replies) -> dict[int, int]:
-    """Return the servers that have granted the lock to this client, with the fencing token that each proposes."""
+    """Return the Redis servers whose ``replies`` grant a lock, as a dict from server index to fencing token.
+
+    Each server has its own token counter, so the tokens may differ.
+    """
     found: dict[int, int] = {}
     for node, reply in enumerate(replies):
         if type(reply) is bytes and reply[:1] in (b"G", b"H"):
@@ -126,13 +130,15 @@ def granted(replies: Replies) -> dict[int, int]:
 
 
 def agreed(numbers: Iterable[int], size: int) -> int | None:
-    """Return the highest fencing token in ``numbers`` if a majority of the ``size`` servers proposed that same
-    token. Otherwise return None.
+    """Return the fencing token that the Redis servers agree on for a lock, or None if they do not agree.
+
+    ``numbers`` has one token from each server that granted the lock. They agree if a majority of all ``size`` servers
+    gave the highest of those tokens.
     """
     numbers = list(numbers)
     highest = max(numbers, default=0)
-    # The highest number is a safe fencing token only if a majority of the servers has stored it. Any two majorities
-    # overlap, so the lock's next holder will then get a higher one.
+    # A fencing token is safe to use only once a majority of the servers has stored it. Any two majorities overlap, so
+    # the lock's next holder is then sure to get a higher token.
     return highest if numbers.count(highest) >= majority(size) else None
 
 
@@ -149,12 +155,14 @@ def is_decided(replies: Replies) -> bool:
 
 
 def take(size: int, requests: ClaimRequests, waits: bool, random: Callable[[], float]) -> Operation[ClaimStatus]:
-    """Try once to acquire a lock on a majority of the Redis servers. If that fails, release it on
-    the servers that granted it.
+    """Try once to acquire a lock on a majority of the ``size`` Redis servers, and return a
+    status that says how it went.
 
-    ``size`` is the number of servers. ``requests`` supplies the Redis commands to send. ``waits`` says whether
-    the caller wants to wait if the lock is taken. In that case the result says when to try again, and ``random``
-    adds jitter to that delay.
+    ``requests`` supplies the commands to send. After a failure, any servers that did grant the
+    lock are told to release it.
+
+    If ``waits`` is true and another client holds the lock, the status includes a retry delay,
+    with jitter from ``random``.
     """
     replies = yield QuorumRound(everywhere(size, requests.take), is_decided)
     numbers, answered = granted(replies), count_answers(replies)
@@ -183,10 +191,9 @@ def take(size: int, requests: ClaimRequests, waits: bool, random: Callable[[], f
 
 
 def write_back(size: int, requests: ClaimRequests, highest: int) -> Operation[int | None]:
-    """Try to make ``highest`` the lock's fencing token by writing it to all ``size`` Redis servers.
+    """Make the Redis servers agree on a lock's fencing token, after they granted the lock with different tokens.
 
-    ``highest`` is the highest token that any server proposed when it granted the lock. Return it if a majority of the
-    servers has stored it, or else None.
+    Send the highest token, ``highest``, to all ``size`` servers. Return it if a majority has stored it, or else None.
     """
     replies = yield QuorumRound(everywhere(size, requests.mark(highest)), acks_are_decided)
     return highest if count_acks(replies) >= majority(size) else None
@@ -214,8 +221,9 @@ def check_in_s(replies: Replies, random: Callable[[], float]) -> float:
 
 
 def leave(size: int, body: Any) -> Operation[bool]:
-    """Release a quorum lock by sending the request ``body`` to all ``size`` Redis servers. Return
-    whether this client had the lock.
+    """Release a lock that is kept on several Redis servers. Return whether this client still had it.
+
+    ``size`` is the number of servers, and ``body`` is the release command to send to each.
     """
 
     def enough(replies: Replies) -> bool:
@@ -230,35 +238,29 @@ def leave(size: int, body: Any) -> Operation[bool]:
     return gone < majority(size)
 
 
-# The following code renews leases on a majority of the servers.
-
-
 class RestoredClaim(Protocol):
-    """An interface for building the request that gives a client its lock back on one Redis server.
+    """An interface for restoring a held lock on a Redis server that has lost it.
 
-    A client holds a lock through a majority of the servers, so a single server can forget the lock while it is held.
-    The code that renews leases then sends this request to that server.
+    A lock stays valid as long as a majority of the servers has it. Renewing the lock repairs the other servers, with a
+    request that this object builds.
     """
 
     def regrant(self, token: int, strict: bool) -> Any:
-        """Build the request that restores this client's lock, with the same fencing ``token``, on a
+        """Build the request that restores this client's lock, with its fencing ``token``, on a
         Redis server that has lost it.
 
-        The server refuses if it has issued a higher token in the meantime. But a server that has lost its
-        data no longer knows which tokens it issued. With ``strict``, such a server refuses whenever it
-        might have issued a higher one.
+        The server refuses if it has issued a higher token since. With ``strict``, it also refuses if it was told of a
+        higher token when it rejoined after losing its data.
         """
         ...
 
 
 def renew(size: int, body: Any, claims: Sequence[tuple[str, RestoredClaim, int]]) -> Operation[dict[str, ClaimStatus]]:
-    """Renew several leases on a majority of the Redis servers, and return the status of each lease by its id.
+    """Renew several leases on a majority of the Redis servers. Return a dict from lease id to status, without the
+    leases whose outcome is unclear.
 
-    A lease is missing from the result if the replies do not show whether it is still held.
-
-    ``size`` is the number of servers, and ``body`` is the renewal request to send to each. ``claims`` has a tuple of
-    three items for each lease. The first is the lease's id. The second is the original lock request, for restoring the
-    lease on a server that has lost it. The third is the fencing token, or 0 if unknown.
+    ``size`` is the number of servers, and ``body`` is the renewal command to send to each. ``claims`` lists the leases
+    as tuples of (id, original lock request, fencing token or 0 if unknown).
     """
 
     def enough(replies: Replies) -> bool:
@@ -315,8 +317,9 @@ def _common(numbers: Mapping[int, int], size: int) -> int:
 def _renewed(votes: Replies, claim: RestoredClaim, token: int) -> Operation[ClaimStatus | None]:
     """Derive the status of one lease from each Redis server's reply to its renewal (``votes``). Return None if
     the replies are inconclusive.
+
+    If some servers have lost the lease, this function may also restore it there.
     """
-    # As a side effect, this function may restore the lease on Redis servers that have lost it.
     size, numbers = len(votes), _held(votes)
     free = [node for node, vote in enumerate(votes) if parts(vote)[:2] == [b"-", b"1"]]
     wanted = any(votes[node][2] == b"1" for node in numbers)

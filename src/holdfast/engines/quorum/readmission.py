@@ -25,8 +25,8 @@ class NodeState(NamedTuple):
     counts: bool
     # The highest fencing token that the server knows of.
     highest: int
-    # The longest lease TTL that any client has said it will use. A server that has lost its data must stay out of the
-    # quorum for this long, so that the leases it forgot can expire.
+    # The longest lock TTL that any client uses. A server that loses its data must not grant locks for this long,
+    # because locks that it granted earlier may still be held.
     longest_ms: float
     # The time at which the server noticed that it had lost its data, by its own clock. Ignore this field for a
     # server whose data is intact.
@@ -71,15 +71,16 @@ def readmit(size: int, requests: ReadmissionRequests, known_ms: float) -> Operat
     if not forgot or len(states) < majority(size):
         return
     if len(sure) < majority(size) and size - len(forgot) >= majority(size):
-        # We need to hear from a majority of servers that still have their data. Too few have answered so far, but the
-        # silent ones could make up the difference. So readmit no server to the quorum yet.
+        # A server that lost its data should be brought up to date from a majority of intact servers. Such a majority
+        # may exist, but has not answered yet. Try again later.
         return
     known = sure if len(sure) >= majority(size) else list(states.values())
-    # A server that rejoins the quorum will issue only fencing tokens above `highest`.
+    # Find the highest fencing token issued so far. A server that lost its data must continue above
+    # it, or tokens could repeat.
     highest = max(state.highest for state in known)
     longest_ms = max(known_ms, *(state.longest_ms for state in known))
-    # `whole` is True if no Redis server can have lost any stored values. That is certain if no fencing token was ever
-    # issued, because every write needs a token.
+    # `whole` tells a server that rejoins after a data loss that it is not missing any application data. Only lock
+    # holders write such data. So if no lock was ever granted (the highest fencing token is 0), there was none to lose.
     whole = highest == 0
     ready = {
         node: requests.admit(state.since, highest, longest_ms, whole)

@@ -139,8 +139,9 @@ def everywhere(size: int, body: Any) -> dict[int, Any]:
 def run_on_majority(what: str, size: int, body: Any) -> Operation[None]:
     """Send the request ``body`` to all Redis servers of a quorum. Raise an exception unless a
     majority of them executes it.
+
+    ``size`` is the number of servers. ``what`` names the request in the error message.
     """
-    # `what` names the request in the error message, and `size` is the number of nodes.
 
     def enough(replies: Replies) -> bool:
         answered = count_answers(replies)

@@ -199,8 +199,8 @@ return string.format('G %.0f %d', number, wanted)
 """,
 )
 
-# This script stores the fencing token of a granted lock on one server. It takes the same arguments as the script
-# `TAKE`, followed by the token.
+# This script stores the fencing token that a client has settled on, after the Redis servers granted its lock with
+# different tokens. The arguments are those of the original lock request, followed by the token.
 MARK = Script(
     LAYOUT_LINE,
     NODE,
@@ -286,9 +286,9 @@ return table.concat(replies, ' ')
 """,
 )
 
-# This script restores a client's lock, with its original fencing token, on a server that no longer has the lock. The
-# arguments are the client's lock request, the token, and a flag `strict`. The script refuses if the server has issued a
-# higher token. A server that once lost its data cannot always be sure of that. With `strict`, it refuses when in doubt.
+# This script restores a held lock on a Redis server that has lost it, for example in a restart. It refuses if the
+# server has issued a higher fencing token since. The arguments are the lock request, its token, and the flag `strict`
+# (see `RestoredClaim.regrant`).
 REGRANT = Script(
     LAYOUT_LINE,
     NODE,
@@ -335,8 +335,8 @@ return reply
 """,
 )
 
-# This script stores a lease TTL (its argument, in ms) if it is the longest that this server has seen. The longest TTL
-# determines how long a server that has lost its data must stay out of the quorum.
+# This script records the longest lock TTL that clients use. Its argument is a TTL in ms. A server that loses its data
+# must wait that long before it grants locks again, because earlier locks may still be held.
 ANNOUNCE = Script(
     LAYOUT_LINE,
     NODE,
@@ -372,12 +372,11 @@ return {counts and 1 or 0, string.format('%.0f', highest), longest or '0', since
 """,
 )
 
-# A server that has lost its data is excluded from voting. This script lets it vote again. Its arguments are:
+# This script lets a Redis server grant locks again after it has lost its data. Its arguments are:
 #   1. the time at which the loss was noticed
 #   2. the highest fencing token that a majority of the servers has issued
 #   3. the longest lease TTL in ms
-#   4. '1' if the server cannot have lost any of the application's stored values. Only then can a reader trust that a
-#      value that is missing on this server was never written to it.
+#   4. '1' if the application had stored no values yet, so that none can be missing
 ADMIT = Script(
     LAYOUT_LINE,
     r"""

@@ -38,7 +38,8 @@ class AsyncClusterLink(AsyncRedisLink):
         # Maps the address of a cluster node to the pub/sub connection that receives this
         # client's notifications from it.
         self._node_subscribers: dict[Address, AsyncRedisSubscriber] = {}
-        # Maps a channel to the subscriber that reports when a client joins or leaves a queue.
+        # Maps a pub/sub channel to the connection that listens on it. Each channel announces changes to one
+        # lock's holders and waiters.
         self._watchers: dict[bytes, AsyncRedisSubscriber] = {}
 
     # The following methods send requests to the nodes of the cluster.
@@ -91,8 +92,8 @@ class AsyncClusterLink(AsyncRedisLink):
         """Subscribe to this client's lock notifications on the Redis cluster node at ``address``, in addition to
         the existing subscriptions.
         """
-        # One subscription would be enough, because the cluster forwards published messages to every node. But
-        # forwarding is slow, so also subscribe directly on the node that publishes them.
+        # A Redis cluster forwards pub/sub messages between its nodes, but slowly. Subscribing directly on the node at
+        # `address` gets us that node's messages sooner.
         server = self._cluster.node.at(*address)
 
         async def connect(timeout_s: float) -> SharedRedisConnection:

@@ -18,15 +18,14 @@ local layout, turnstile, token, claim, opening, version, op, applied = unpack(fo
 if layout and layout ~= LAYOUT then return 'L ' .. layout end
 """
 
-# The script `OPEN` makes a lock holder the only writer of a record. The script `PUT` then writes the record. A record
-# has one main value and any number of key-value entries. Both scripts reply with a list:
-#   1. 1 if the request was accepted, 0 if it was refused
-#   2. the version of the record
-#   3. the fencing token of the record's current writer
-#   4. the main value, or nil
-#   5. which of the requested updates to entries took effect
-#   6. 1 if a different lock than the caller's protects the record
-#   7. the name of the lock that protects the record
+# This script makes a lock holder the only client that may write a stored value. The reply is a list:
+#   1. 1 if accepted, 0 if refused
+#   2. the value's version
+#   3. the fencing token of the client that may write now
+#   4. the value, or nil
+#   5. an empty string
+#   6. 1 if the caller holds the wrong lock
+#   7. the name of the lock that protects the value
 OPEN = Script(
     LAYOUT_LINE,
     _CELL,
@@ -50,6 +49,8 @@ return {accepted and 1 or 0, tonumber(version), token, accepted and call('HGET',
 """,
 )
 
+# This script applies a lock holder's updates to a stored record. Its reply has the same format as that of `OPEN`
+# above, except that item 5 has a success flag for each updated key.
 PUT = Script(
     LAYOUT_LINE,
     _CELL,

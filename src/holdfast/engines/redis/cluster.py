@@ -48,7 +48,8 @@ class ClusterLink(RedisLink):
         # Maps the address of a cluster node to the pub/sub connection that receives this
         # client's notifications from it.
         self._node_subscribers: dict[Address, RedisSubscriber] = {}
-        # Maps a channel to the subscriber that reports when a client joins or leaves a queue.
+        # Maps a pub/sub channel to the connection that listens on it. Each channel announces changes to one
+        # lock's holders and waiters.
         self._watchers: dict[bytes, RedisSubscriber] = {}
 
     # The following methods send requests to the nodes of the cluster.

@@ -93,9 +93,9 @@ def deployment_of(client: Any) -> tuple[bool, RedisDeployment]:
 def split_acks(url: str) -> tuple[str, ReplicaAcks | None]:
     """Remove the options ``wait_replicas`` and ``wait_timeout_s`` from a Redis URL, and parse them. These options make
     each write wait until replicas have acknowledged it.
+
+    Return the shortened URL and the parsed options, or ``(url, None)`` if the URL has neither option.
     """
-    # Returns the URL without these options, and a `ReplicaAcks` with their values. The latter is None if
-    # the URL has neither option.
     before, mark, query = url.partition("?")
     options = parse_options(query)
     found = {name: text for name, text in options.items() if name in ("wait_replicas", "wait_timeout_s")}

@@ -151,16 +151,16 @@ class RedisEngine:
         return Request("ping", pack("PING"), ignore)
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool, *, direct: bool = False) -> Request[ClaimStatus]:
-        """Build the Redis request that acquires the lock ``turnstile``, or joins its queue if it is taken.
+        """Build the Redis request that acquires a lock, or joins its queue if another client holds it.
 
-        ``claim`` has the details of the wanted lease, such as its id and TTL. With ``nowait``, the
-        client does not join the queue.
-
-        A client's first request also detects whether the server is a Redis cluster. Pass
-        ``direct=True`` to skip that detection.
+        - ``turnstile``: the lock.
+        - ``claim``: the details of this attempt, such as its id and TTL.
+        - ``nowait``: do not join the queue.
+        - ``direct`` (keyword only): skip the check for a hidden Redis cluster, which a client's
+          first request normally makes.
         """
-        # Some services look like a single Redis server, but refuse a script whose keys are in different hash slots. A
-        # client's first lock request detects that, and then switches to the key names for clusters.
+        # Some services look like a single Redis server, but are really a cluster and need different key names. Until we
+        # know which kind this is, use `_first_enter`, which finds out.
         if not self._keys.is_settled and not direct:
             return Request("enter", partial(self._first_enter, turnstile, claim, nowait), same)
         if is_exclusive(turnstile):
@@ -182,7 +182,7 @@ class RedisEngine:
         packed = b"%b%b$%d\r\n%b%b\r\n%b$%d\r\n%b\r\n%b" % (
             _SEVEN, keys.packed, len(keys.tombstone) + size, keys.tombstone, id, keys.last_token, size, id, arguments
         )  # fmt: skip
-        # `packed` contains 18 encoded arguments for Redis: 1 key count + 7 keys + 1 lock request id + 9 other values.
+        # 18 is the number of Redis command arguments that are encoded in `packed`.
         return ScriptCall(scripts.ENTER, 18, packed)
 
     def _first_enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Operation[ClaimStatus]:

@@ -243,11 +243,10 @@ def _read_clock(execute: Callable[..., Any], unread: dict[str, str]) -> ClockOff
 
 
 def _read_rights(execute: Callable[..., Any], needs: Commands, says: dict[str, str], unread: dict[str, str]) -> None:
-    """Check which of the commands in ``needs`` the current Redis user may not run.
+    """Find out which of the commands in ``needs`` the Redis ACL forbids for the current user.
 
-    The function ``execute`` sends one command to the server. The user's name is stored in ``says["user"]``. The
-    forbidden commands are stored in ``says["acl_denied"]``, separated by spaces. If the server refuses the check
-    itself, its error is stored in ``unread["acl"]``.
+    ``execute`` sends one command to the server. The findings are added to the dict ``says``, as "user" and
+    "acl_denied". If the check itself fails, the error is added to the dict ``unread``, as "acl".
     """
     user = execute("ACL", "WHOAMI")
     if type(user) is ErrorReply:
@@ -363,6 +362,7 @@ def _call_at(engine: RedisEngine, slots: SlotMap, node: Address) -> bytes:
         try:
             if slots.owner(slot_of(call)) == node:
                 return call.by_sha()
-        except Unavailable:  # no node serves this hash slot
+        except Unavailable:
+            # We need a key that is stored on `node`. No node serves this key's hash slot, so try the next key.
             continue
     return b""

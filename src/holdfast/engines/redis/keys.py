@@ -43,8 +43,8 @@ class RedisTurnstileKeys(NamedTuple):
 
 
 class RedisLockKeys:
-    """The names of the Redis keys of one exclusive lock, together with cached details of this client's
-    last acquisition of that lock.
+    """A client's cache for one exclusive lock on Redis: the encoded key names, and details of its last request
+    that speed up the next one.
     """
 
     __slots__ = ("alone", "alone_until", "arguments", "both", "last", "lock", "queues")
@@ -58,8 +58,8 @@ class RedisLockKeys:
         self.alone = ""
         # Whether this client had to wait the last time it asked for the lock.
         self.queues = False
-        # A client that got the lock alone, with nobody waiting, can release it with a cheaper command. That is allowed
-        # only until this time, when its lease expires.
+        # The time at which this client's lease expires, if it got the lock with nobody else waiting. Until then it may
+        # release the lock with a plain HDEL instead of a Lua script.
         self.alone_until = 0.0
         # The parameters of the last lock request.
         self.last: tuple[object, ...] = ()
@@ -111,10 +111,8 @@ class RedisKeys:
         return b"%b{%b}:t" % (start, tag_in(slot, tag))
 
     def enter_spans_slots(self, address: str) -> bool:
-        """Return whether acquiring the lock named ``address`` would use Redis keys in two different hash slots.
-
-        Acquiring normally uses both the lock's own keys and a key that all locks share, which
-        stores the last fencing token.
+        """Return whether the lock named ``address`` is in a different Redis hash slot than the fencing token
+        counter that all locks share.
         """
         return self.slot(address) != slot_of_channel(self._last_token)
 
@@ -132,8 +130,8 @@ class RedisKeys:
         """Return the five Redis keys that store the queue of the lock named ``address``,
         encoded as Lua script arguments.
         """
-        # Do not cache the result. This method is used to list many locks, whose keys would push those of frequently
-        # used locks out of the cache.
+        # Do not cache the result. A listing of all locks calls this once for each, and would only fill a
+        # cache with rarely used names.
         return _pack_five(self._name(address).encode())
 
     def pack_lock(self, address: str) -> bytes:
@@ -141,10 +139,9 @@ class RedisKeys:
         return bulk(self.first(address))
 
     def pack_cell(self, cell: str) -> bytes:
-        """Return the two Redis keys of the stored record named ``cell``, encoded as Lua script arguments.
+        """Return the two Redis keys that store the record named ``cell``, encoded as Lua script arguments.
 
-        A record has one main value and any number of key-value entries. The first key holds the main value, and
-        the second holds the entries.
+        A record consists of a value and a dictionary, and each of the two has its own Redis key.
         """
         name = self._name(cell)
         return _TWO + bulk(f"{name}:cell") + bulk(f"{name}:entries")

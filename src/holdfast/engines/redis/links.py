@@ -92,10 +92,9 @@ class RedisLinkBase:
 class RedisLink(RedisLinkBase):
     """The connections of one client to one Redis server, shared by all threads of a process."""
 
-    # `channel_of` returns the Redis channel on which changes of a queue are published.
-
     def __init__(self, server: RedisTarget, channel_of: Callable[[Turnstile], bytes]) -> None:
         self._server = server
+        # Given a lock, `channel_of` returns the pub/sub channel that announces changes to its holders and waiters.
         self._channel_of = channel_of
         self._start()
 
@@ -250,7 +249,9 @@ class RedisLink(RedisLinkBase):
             self._subscriber.remove(self._channel_of(turnstile))
 
     def _wake(self, timeout_s: float) -> None:
-        """Wake the thread that receives messages, by publishing an empty message to this client."""
+        """Wake this client's Redis pub/sub thread, by publishing an empty message on the private
+        channel that it listens to.
+        """
         self.call(Request("wake", pack("PUBLISH", f"{CHANNELS}{self.inbox}", ""), bool), timeout_s)
 
     # The following methods close or drop the client's connections.

@@ -78,12 +78,12 @@ class TurnstileListing:
         body = scan if node is None else NodeCommand(node, scan)
         ((after, keys),) = _without_errors((yield [Request("list", body, same)]))
         addresses = {unquote(key.decode()[len(self._keys.prefix) : -3]) for key in keys}
-        found = yield from self._with_claims(sorted(address for address in addresses if is_named(address, prefix)))
+        found = yield from self._count_nonempty(sorted(address for address in addresses if is_named(address, prefix)))
         return "" if after == b"0" else after.decode(), found
 
-    def _with_claims(self, addresses: Sequence[str]) -> Operation[tuple[Listed, ...]]:
-        """Return those of the lock queues at ``addresses`` that are not empty, each with its
-        number of holders and waiters.
+    def _count_nonempty(self, addresses: Sequence[str]) -> Operation[tuple[Listed, ...]]:
+        """Count the holders and waiters of each lock named in ``addresses``. Return the counts, leaving
+        out locks that have neither.
         """
         if not addresses:
             return ()
@@ -94,8 +94,8 @@ class TurnstileListing:
         batches = [addresses[start : start + size] for start in range(0, len(addresses), size)]
         requests = [Request("list", self._count_claims(batch), check_layout) for batch in batches]
         counts: list[list[int]] = list(itertools.chain.from_iterable(_without_errors((yield requests))))
-        # The first script cannot count the holders and waiters of exclusive locks, which are stored in a different
-        # format. It marks those locks by returning a negative capacity. Count them with a second script.
+        # Exclusive locks have their own Redis data layout, and need a separate request to count their holders and
+        # waiters. In `counts`, they are the items with a negative capacity.
         locks = [i for i, (capacity, *_) in enumerate(counts) if capacity < 0]
         if locks:
             parts = [[addresses[i] for i in locks[start : start + size]] for start in range(0, len(locks), size)]

@@ -366,9 +366,10 @@ return existed
 """,
 )
 
-# This script renews several exclusive locks. For each lock it takes one key and three arguments: the id of the lock
-# request, the TTL in ms, and a MessagePack string. That string contains the TTL and the client's notification channel,
-# just as the stored lease does. So comparing bytes is enough to tell whether either has changed.
+# This script renews several exclusive locks. For each lock it takes one key and three arguments:
+#   1. the id of the lock request
+#   2. the TTL in ms
+#   3. the TTL and the client's pub/sub channel, already encoded with MessagePack and ready to be stored
 RENEW_LOCKS = Script(
     _CONSTANTS,
     _TIME,

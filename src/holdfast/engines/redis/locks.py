@@ -81,11 +81,10 @@ def with_argument(call: ScriptCall, argument: bytes) -> ScriptCall:
 
 
 def is_exclusive(turnstile: Turnstile) -> bool:
-    """Return whether ``turnstile`` is an exclusive lock that the application created. Only such locks may use the
-    faster Redis format of `lock_scripts`.
+    """Return whether the argument describes an ordinary exclusive lock, which Redis can store in an optimized format.
 
-    The result is False for semaphores and groups. It is also False for holdfast's internal locks, such as those of
-    batch jobs. These stay in the older format, so that old and new versions of holdfast can work on the same job.
+    Semaphores and groups do not count. Nor do holdfast's internal locks, which must stay readable for
+    older versions of holdfast.
     """
     return (
         turnstile.kind == "lock"
@@ -105,10 +104,8 @@ class LockCall(ScriptCall):
     requests: LockRequests
 
     def other(self) -> ScriptCall:
-        """Return a Lua script call that does the same lock operation, but in the other storage format.
-
-        Redis stores a lock in a newer or an older format. This object is for the newer one, and the
-        result is for the older one.
+        """Return a fallback for this Lua script call, to send if Redis turns out to store the lock in
+        holdfast's older data format.
         """
         raise NotImplementedError
 
@@ -118,10 +115,7 @@ class LockCall(ScriptCall):
 
 
 class PlainLockCall(LockCall):
-    """A Lua script call that releases an exclusive lock, or lists its holder and waiters.
-
-    It is "plain" because it does not parse its own reply, unlike the call that acquires a lock.
-    """
+    """A Lua script call that releases an exclusive lock on Redis, or lists its holder and waiters."""
 
     __slots__ = ("_build_other",)
 
@@ -161,11 +155,11 @@ class EnterCall(LockCall):
     def parse(self, reply: bytes) -> ClaimStatus:
         """Parse Redis's reply to a request to acquire an exclusive lock.
 
-        Raises `Misuse` if other clients are using the same lock with more than one permit.
+        Raises `Misuse` if other clients have configured the same lock to allow several holders.
         """
         if reply[:2] == b"1 " and reply[-4:] == b" 0 0":
-            # This client got the lock, and nobody is waiting. Note that, so the release can use a plain HDEL instead of
-            # a Lua script. The note is valid only until the lease expires, because HDEL does not check for expiry.
+            # This client got the lock and nobody is waiting, so a plain HDEL will be enough to release it. Also record
+            # when the lease expires, because HDEL would not notice that.
             keys, claim = self.keys, self.claim
             keys.alone, keys.alone_until, keys.queues = claim.id, now() + claim.ttl_s, False
             return ClaimStatus(State.ADMITTED, int(reply[2:-4]))
@@ -201,10 +195,10 @@ class ReleaseAlone(FieldRemoval):
 
 
 class OlderCall(ScriptCall):
-    """A Lua script call on an exclusive lock that is assumed to be stored in holdfast's older Redis format.
+    """A Lua script call for a lock that Redis stores in holdfast's older data format.
 
-    The argument ``then`` is the equivalent call for the newer format. It is sent if the server replies
-    that the assumption was wrong.
+    If the lock turns out to be in the newer format, a fallback call is sent instead. That call
+    is the attribute ``then``.
     """
 
     __slots__ = ("then",)
@@ -223,10 +217,6 @@ class OlderCall(ScriptCall):
 class LockRequests:
     """Builds the requests to Redis that acquire, renew and release exclusive locks."""
 
-    # Exclusive locks normally use a Redis format that is optimized for them. They fall back to an older format while
-    # other clients of the server run the first version of holdfast. The callbacks `enter`, `leave` and `look` build the
-    # script calls for the older format.
-
     def __init__(
         self,
         keys: RedisKeys,
@@ -235,6 +225,8 @@ class LockRequests:
         look: Callable[[Turnstile], ScriptCall],
     ) -> None:
         self._keys = keys
+        # These callbacks acquire, release and inspect a lock in holdfast's older data format. They are the fallback
+        # for sharing a Redis server with clients that run an old version of holdfast.
         self.enter_other, self._leave_other, self._look_other = enter, leave, look
         self._expects_older = expects_older()
         self.has_met_older = self._expects_older
@@ -243,10 +235,11 @@ class LockRequests:
         """
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
-        """Build the Redis request that acquires an exclusive lock.
+        """Build the Redis request that acquires an exclusive lock, or joins its queue if another client holds it.
 
-        ``turnstile`` identifies the lock. ``claim`` has the details of this acquisition, such as its id and TTL. If the
-        lock is taken, the client joins its queue, unless ``nowait`` is set.
+        - ``turnstile``: the lock.
+        - ``claim``: the details of this attempt, such as its id and TTL.
+        - ``nowait``: do not join the queue.
         """
         keys = self._keys.of_lock(turnstile.address)
         about = ("1" if nowait else "2" if keys.queues else "0", *claim[2:])

@@ -28,14 +28,13 @@ that the node does not serve.
 
 
 def adapt_keys(keys: RedisKeys, start: Callable[[], Operation[T]]) -> Operation[T]:
-    """Run the Redis operation ``start()``. If it fails with CROSSSLOT, switch to the key names for
-    clusters and run it again.
+    """Run the Redis operation ``start()``, and repeat it with different key names if it fails with CROSSSLOT.
 
-    ``keys`` is the object that builds the client's key names, and is changed in place. This is needed for services that
-    look like a single Redis server, but require all keys of a script call to be in one hash slot.
+    That error reveals a cluster behind what looked like a single server. The name builder ``keys`` is then changed
+    to put all keys of a request in one hash slot.
+
+    Raises `Unsupported` if the server serves only some of the hash slots.
     """
-    # This function raises `Unsupported` if the server turns out to be just one node of a cluster, with
-    # only some of the hash slots.
     names = keys.of_turnstile
     try:
         return (yield from start())

@@ -113,14 +113,15 @@ class ScriptCall:
         return b"*%d\r\n%b%b" % (self.count + 2, self.script.by_sha, self.rest)
 
     def by_text(self) -> bytes:
-        """Encode the call as an EVAL command, which contains the source of the script."""
+        """Encode this Lua script call as a Redis EVAL command, which sends the script's full source code."""
         return b"*%d\r\n%b%b" % (self.count + 2, self.script.by_text, self.rest)
 
 
 class FieldRemoval(ScriptCall):
     """A Redis command that deletes a field of a hash."""
 
-    # This class sends HDEL instead of a script. `self.rest` holds the encoded key and field name.
+    # Unlike its base class, this class calls no Lua script. It sends a plain HDEL, whose encoded key and
+    # field name are in `self.rest`.
 
     __slots__ = ()
 
@@ -158,7 +159,8 @@ def to_resend(bodies: list[Any], replies: Sequence[Any]) -> list[int]:
     again: list[int] = []
     for i, reply in enumerate(replies):
         if other := following(bodies[i], reply):
-            # The lock is stored in another format than this request assumed. Send a request for that format instead.
+            # Different versions of holdfast store a lock differently in Redis, and this request guessed wrong. `other`
+            # is the same request for the right data format.
             bodies[i] = other
             again.append(i)
         elif is_unknown_script(reply) or (type(bodies[i]) is WaitCommand and again and again[-1] == i - 1):

@@ -47,8 +47,10 @@ def parse_bool(reply: Any) -> bool:
 
 
 def parse_entered(turnstile: Turnstile, reply: bytes) -> ClaimStatus:
-    """Parse Redis's reply to a request to join the queue of the lock ``turnstile``, and return whether the client holds
-    the lock or waits, as a `ClaimStatus`.
+    """Parse Redis's reply to a request for a lock. The result says, for example, whether the client
+    got the lock or has to wait.
+
+    ``turnstile`` identifies the lock.
     """
     fields = reply.split(b" ")
     if len(fields) != 4:
@@ -63,8 +65,8 @@ def parse_renewed(ids: list[str]) -> Callable[[bytes], dict[str, ClaimStatus]]:
     """Return a function that parses Redis's reply to a request that renews the leases ``ids``. The function returns the
     status of each lease by its id.
     """
-    # Redis stores each lock in an older or a newer format, and a renewal request handles just one format. It answers
-    # "L" for a lease in the other format. Leave such leases out of the result.
+    # The reply has four fields per lease. Skip a lease whose first field is "L": it was not renewed, because Redis
+    # stores it in a format that needs a different script.
 
     def parse(reply: bytes) -> dict[str, ClaimStatus]:
         fields = reply.split(b" ")

@@ -305,12 +305,12 @@ local function status(s, id, token, admitted, rank)
 end
 """
 
-# This script adds a client to a lock's queue. A caller passes the optional ARGV[11] if it shares the server with old
-# clients, meaning those that run the first version of holdfast. The values are:
-#   1: "I have seen old clients."
-#   2: "I have seen old clients. Once they are gone and the queue is empty, tell me to switch to the faster storage
-#      format for exclusive locks."
-#   3: "I am configured to always expect old clients."
+# This script adds a client to a lock's queue.
+#
+# ARGV[11] is optional. It is for sharing a Redis server with clients that run the first version of holdfast:
+#   1: the caller has seen such clients
+#   2: like 1, but the caller wants to be told when they are gone, so that it can use a faster script
+#   3: the caller is configured to always expect such clients
 ENTER = Script(
     LAYOUT_LINE,
     _COMMON,

@@ -128,7 +128,6 @@ class PrimarySearch:
 
         Otherwise append the reason to ``errors``, and return None.
         """
-        # `witnesses` are the Sentinels that have named this server as the primary.
         host, _, port = where.rpartition(":")
         connection, role = yield ServerQuery(self._addresses.primary.at(host, int(port)), ROLE_AND_PING, 2, 0.6)
         role = reply_or_error(role)
@@ -221,8 +220,10 @@ class SentinelLink(RedisLink):
         super()._leave_server()
 
     def _refresh(self, idle: RedisConnection, timeout_s: float) -> RedisConnection:
-        """Replace an idle connection, because another server may have become the primary."""
-        # If no Sentinel replies, the idle connection is returned.
+        """Return a new connection to the current Redis primary, to use in place of ``idle``.
+
+        A failover may have happened while that connection was unused. If no Sentinel answers, return ``idle`` itself.
+        """
         try:
             return self._open_connection(timeout_s / 2, idle.where)
         except Unavailable:

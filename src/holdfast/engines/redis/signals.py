@@ -58,8 +58,8 @@ class RedisSubscriber:
         self.connection: RedisConnection | None = None
         self._open_connection = open_connection
         self._where = where
-        # Two threads must not use one TLS connection, so only the thread that reads the connection writes to it. Other
-        # threads call `wake` to make that thread subscribe to new channels.
+        # Only the background thread may send SUBSCRIBE, because two threads must not share a TLS connection. Other
+        # threads call `wake` to ask it to do so.
         self._wake = wake
         self._prefix = b"S" if sharded else b""
         self._replies = ReplyParser()
@@ -177,7 +177,8 @@ class RedisSubscriber:
         self.connection.sock.sendall(payload)
 
     def add(self, channel: bytes, address: str, timeout_s: float) -> None:
-        """Subscribe to the Redis ``channel`` that announces changes to the lock or group identified by ``address``.
+        """Subscribe to the Redis pub/sub ``channel`` that announces changes to one lock, or to one group of clients.
+        ``address`` is its name, such as "lock:invoice".
 
         Raises `Unavailable` if the server does not confirm the subscription within ``timeout_s`` seconds.
         """
@@ -195,7 +196,9 @@ class RedisSubscriber:
             self._channels.pop(channel, None)
 
     def reconnect(self) -> None:
-        """Close the connection, so that the background thread opens a new one."""
+        """Force a reconnect to Redis by shutting down the pub/sub socket. The thread that reads it
+        then opens a new connection.
+        """
         if self.connection is not None:
             with contextlib.suppress(OSError):
                 # Call `socket.socket.shutdown` directly, because `SSLSocket.shutdown` would also discard the TLS state

@@ -90,7 +90,8 @@ class SlotMap:
         self._owners: dict[int, Address] = {}
         self._nodes: tuple[Address, ...] = ()
         self._doubtful: set[Address] = set()
-        # These cluster nodes must be reconnected before the next request is sent to them.
+        # `_left` holds the cluster nodes whose current connection we have abandoned. The next request to
+        # such a node opens a new one.
         self._left: set[Address] = set()
 
     @property
@@ -231,9 +232,8 @@ def route(slots: SlotMap, bodies: Sequence[Any]) -> Generator[list[NodeBatch], l
                         # resent, so resend WAIT with it.
                         pending.append(i)
                 elif i in asked and (other := following(bodies[i], reply)) is not None:
-                    # The lock is stored in a different format than this call assumed, and `other` is the call for
-                    # that format. A connection normally sends such a follow-up by itself, but not after an ASK
-                    # redirection. So queue it here.
+                    # The reply asks us to send the request `other` instead. The connection would normally do that by
+                    # itself, but not after an ASK redirection. So add it to the requests to resend.
                     bodies[i], ask_at[i] = other, asked[i]
                     pending.append(i)
                 elif type(reply) is ErrorReply:
@@ -291,9 +291,10 @@ def _group_by_node(
 
 
 def _explain(body: Any, reply: Any) -> Any:
-    """Return ``reply`` unchanged, unless it shows that no cluster node could execute the request ``body``.
+    """Replace a Redis cluster's routing error with an `Unavailable` error that explains it. Return any
+    other ``reply`` unchanged.
 
-    In that case, return an `Unavailable` error that explains the problem with the request's hash slot.
+    ``body`` is the request that got the reply.
     """
     if type(reply) is ErrorReply and reply.text.partition(" ")[0] in ("MOVED", "ASK"):
         return Unavailable(

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 
 from ...model import CellReply, CellSnapshot, Change, Fence
 
-# A cell's main value is stored in the same table as its keyed entries, under the empty key, which no entry can have.
+# The table `entry` holds key-value pairs. A value that has no key of its own is stored under this reserved key.
 _VALUE = ""
 _CELL = "SELECT turnstile, token, claim, opening, version, op_id, op_applied FROM cell WHERE name = ?"
 _ENTRY = "SELECT value FROM entry WHERE cell = ? AND key = ?"
@@ -27,7 +27,7 @@ def open_cell(db: sqlite3.Connection, name: str, fence: Fence) -> CellReply:
     ``fence`` identifies the holder by its lock and fencing token. The result says whether the holder was accepted and,
     if so, contains the current value.
     """
-    # A cell that does not exist yet is created.
+    # If nothing is stored under `name` yet, create an empty record with the caller as its writer.
     row = db.execute(_CELL, (name,)).fetchone()
     if row is None:
         db.execute("INSERT INTO cell VALUES (?, ?, ?, ?, ?, 1, '', '')", (name, *fence))
@@ -57,13 +57,13 @@ def put(
     value: bytes | None,
     changes: Sequence[Change],
 ) -> CellReply:
-    """Update the record ``name``, which has one main value and any number of key-value entries.
+    """Update the lock-protected record ``name``, which consists of a value and a dictionary.
 
-    ``value`` is the new main value, or None to keep the old one. ``changes`` are the updates to the entries. ``op_id``
-    is a unique id for this write, so that a retry is not applied twice.
-
-    Only one lock holder at a time may write the record. ``fence`` says which holder is calling. The write is refused if
-    another holder has taken over, or if the record's version is no longer ``version``.
+    - ``fence``: the caller's lock and fencing token. The write is refused if another holder has taken over.
+    - ``version``: the expected version. The write is refused if the stored one differs.
+    - ``op_id``: a unique id, so that a retry is not applied twice.
+    - ``value``: the new value, or None to keep the old one.
+    - ``changes``: the updates to the dictionary.
     """
     row = db.execute(_CELL, (name,)).fetchone()
     if row is None:
@@ -86,12 +86,10 @@ def put(
 
 
 def read(db: sqlite3.Connection, name: str, keys: Sequence[str] | None, with_value: bool) -> CellSnapshot:
-    """Read the cell ``name`` from the SQLite database, and return a snapshot of it.
+    """Read the record ``name``, which consists of a value and a dictionary, from the SQLite database.
 
-    A cell consists of a main value and any number of key-value entries. ``with_value`` and ``keys``
-    select which of these are read.
+    ``with_value`` says whether to read the value. ``keys`` lists the dictionary keys to read, or is None for all.
     """
-    # If `keys` is None, all key-value entries are read.
     row = db.execute(_CELL, (name,)).fetchone()
     if row is None:
         return CellSnapshot()
@@ -105,9 +103,7 @@ def read(db: sqlite3.Connection, name: str, keys: Sequence[str] | None, with_val
 
 
 def drop(db: sqlite3.Connection, name: str) -> bool:
-    """Delete the cell (a lock-protected value) called ``name`` from the database, together with the key-value entries
-    stored in it. Return whether the cell existed.
-    """
+    """Delete the record ``name`` and all its data from the SQLite database. Return whether it existed."""
     db.execute("DELETE FROM entry WHERE cell = ?", (name,))
     return db.execute("DELETE FROM cell WHERE name = ?", (name,)).rowcount > 0
 
@@ -115,8 +111,9 @@ def drop(db: sqlite3.Connection, name: str) -> bool:
 def _change(db: sqlite3.Connection, name: str, change: Change) -> bool:
     """Set, create or delete one key-value entry of the record ``name`` in the SQLite
     database, as ``change`` specifies.
+
+    Return False if the entry to delete was missing, or if the entry to create already existed.
     """
-    # Return False if nothing had to be changed.
     if change.value is None:
         return db.execute("DELETE FROM entry WHERE cell = ? AND key = ?", (name, change.key)).rowcount > 0
     if change.create:

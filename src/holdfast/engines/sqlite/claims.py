@@ -44,26 +44,22 @@ FROM claim WHERE turnstile = ? AND token > ? ORDER BY token
 class StoredTurnstile(NamedTuple):
     """The stored state of the queue of a lock."""
 
-    # The lock's total number of permits. Clients may disagree on it. In that case the first waiter's number applies, or
-    # the newest holder's if nobody waits.
+    # The total number of permits. Each client passes its own number, so they can differ, for example during a resize.
+    # The first waiting client decides, or the newest holder if nobody waits.
     capacity: int
-    # 1 if subscribers are notified whenever a client joins or leaves the lock's queue, and 0 otherwise.
+    # 1 if this lock sends a notification whenever a client joins or leaves its queue, else 0.
     announces: int
     load: int  # The number of permits in use, summed over all holders. An exclusive lock has just one permit.
-    # Every client gets its fencing token when it joins the queue. Those with a token up to `frontier` hold the lock,
-    # and those with a higher token are still waiting.
+    # `frontier` is the fencing token of the last client that was granted the lock. Clients get their tokens on arrival,
+    # so those with higher tokens are still waiting.
     frontier: int
-    # Holders are told once that another client is waiting for their lock. This field is the fencing token of the newest
-    # holder that has been told. Holders with higher tokens have not been told yet.
+    # A lock holder gets one notification when another client starts to wait. `wanted` is the fencing token of the
+    # last holder that was notified.
     wanted: int
 
 
 class ClaimsTransaction:
     """A transaction on the SQLite file that changes the queues of locks."""
-
-    # The transaction leaves two tasks for the caller to do after the commit. One is to send the
-    # notifications in `outbox`. The other is to monitor the processes in `watches`: this client is queued
-    # behind them, and must notice if they die.
 
     __slots__ = ("alive", "check_alive", "db", "inbox", "now", "outbox", "prefix", "tokens_us", "watches")
 
@@ -83,7 +79,10 @@ class ClaimsTransaction:
         self.tokens_us = tokens_us
         self.check_alive = check_alive
         self.alive: dict[str, bool] = {"": True, inbox: True}
+        # The lock notifications that the caller must send after the commit, by the id of the recipient.
         self.outbox: dict[str, list[Signal]] = {}
+        # A client that waits for a lock checks whether the processes ahead of it have crashed. This list says which
+        # of those checks the caller must start or stop after the commit.
         self.watches: list[tuple[str, Signal, set[str] | None]] = []
 
     # The following methods remove expired entries from a lock's queue, and grant the lock to the next clients.
@@ -124,9 +123,8 @@ class ClaimsTransaction:
         blocked = False
         for token, weight, claim_id, inbox, size in waiting:
             if resizable:
-                # The waiter wants `weight` permits, and says that the semaphore has `size` in total. The first version
-                # of holdfast stores no `size`. In that case keep the current total, but raise it to `weight` if it is
-                # lower. Otherwise the waiter would wait forever.
+                # This waiter wants `weight` permits out of a total of `size`. Older versions of holdfast store no
+                # `size`. For their waiters, keep the current total, but make it large enough for the request.
                 capacity = size or max(capacity, weight)
             if load + weight > capacity:
                 blocked = True
@@ -161,12 +159,12 @@ class ClaimsTransaction:
         return address.startswith(_RESIZABLE, len(self.prefix))
 
     def _add_size(self, address: str, stored: StoredTurnstile, token: int, capacity: int) -> StoredTurnstile:
-        """Record that a waiting client wants the semaphore ``address`` to have ``capacity`` permits in total.
+        """Record that a waiting client expects the semaphore ``address`` to have ``capacity`` permits in total.
 
-        Clients may disagree on that total, and the first waiter decides. So if this client is first in
-        line, resize the semaphore now.
+        The semaphore is resized to that number when the client is first in line, which may be now.
 
-        ``token`` is the client's fencing token. ``stored`` is the semaphore's database row. Return the updated row.
+        ``token`` identifies the client's place in the queue. ``stored`` is the semaphore's database
+        row. Return the updated row.
         """
         self.db.execute("INSERT INTO size VALUES (?, ?, ?)", (address, token, capacity))
         if capacity == stored.capacity or self._first_waiting(address, stored) != token:
@@ -222,8 +220,8 @@ class ClaimsTransaction:
     def _other_processes(self, address: str, before: int | None) -> set[str]:
         """Return the ids of other processes that hold or wait for the lock named ``address``.
 
-        If ``before`` is given, consider only clients whose fencing token is lower than it. Only a limited number of
-        clients at the front of the queue are examined.
+        If ``before`` is a client's fencing token, include only those queued ahead of that client. In a long queue, only
+        the front part is examined.
         """
         rows = self.db.execute(
             "SELECT inbox FROM claim WHERE turnstile = ? AND token < ? ORDER BY token LIMIT ?",
@@ -248,8 +246,8 @@ class ClaimsTransaction:
         """Notify the holders of the lock at ``address`` that another client is waiting for it. Return the lock's
         database row, ``stored``, updated to record that.
         """
-        # Tell each holder only once that another client is waiting. Holders with fencing tokens up to `stored.wanted`
-        # have been told already. `stored.frontier` is the token of the newest holder.
+        # Stop if every holder has already been told that another client is waiting. `frontier` is the fencing token of
+        # the newest holder, and `wanted` that of the last one told.
         if stored.wanted >= stored.frontier:
             return stored
         for claim_id, inbox in self.db.execute(

@@ -98,13 +98,13 @@ class SqliteFile:
         return self._lock._is_owned()  # type: ignore[attr-defined, no-any-return]
 
     def run(self, work: Callable[[sqlite3.Connection], T], timeout_s: float, *, wait: bool = True) -> T:
-        """Call ``work`` with the SQLite connection in a transaction, commit, and return the result.
+        """Run ``work(connection)`` in a SQLite transaction, commit, and return its result.
 
-        If a signal handler or finalizer uses the file meanwhile, the transaction is rolled back
-        and ``work`` is called again.
+        ``work`` may run more than once. If a signal handler or finalizer interrupts it, for example to release a lock,
+        the transaction is rolled back and repeated.
 
-        Raise `FileBusy` if another transaction blocks the file for more than ``timeout_s`` seconds. If the keyword
-        argument ``wait`` is false, raise it without waiting. Raise `OutcomeUnknown` if the commit failed.
+        Raises `FileBusy` if the database stays locked for ``timeout_s`` seconds, or at once with ``wait=False``. Raises
+        `OutcomeUnknown` if the commit failed.
         """
         until = monotonic() + timeout_s
         pause_s = MIN_PAUSE_S
@@ -158,8 +158,6 @@ class SqliteFile:
 
         A handler calls this before it starts a transaction of its own, because SQLite allows only one writer at a time.
         """
-        # No work is lost by this rollback. Once the signal handler returns, the interrupted method `_transact` retries
-        # its transaction on a new connection.
         connection = self._connection
         if connection is not None and connection.in_transaction:
             try:
@@ -196,8 +194,8 @@ class SqliteFile:
                 return result
             except BaseException as error:
                 if connection is not None and connection is not self._connection:
-                    # A signal handler interrupted this transaction, and rolled it back in order to use the database
-                    # itself. Retry the transaction on a new connection.
+                    # The connection was replaced in mid-transaction. A signal handler does that when it needs the
+                    # database, for example to release a lock. It has rolled our transaction back, so start over.
                     connection.close()
                     if isinstance(error, Exception):
                         continue
@@ -327,13 +325,13 @@ class SqliteFile:
         """Mark this SQLite connection as closed in a forked child process, which must not
         use its parent's connection.
         """
-        # `was_closed` says whether the SQLite connection was closed before the fork. If it was still open, the child
-        # process must never open this SQLite file again.
         self._lock = threading.RLock()
         self._checkpointing = threading.Lock()
         self._closed = True
         self._check_at = 0.0
         if not was_closed:
+            # The parent forked in the middle of a transaction, so its connection was still open. SQLite does not
+            # support carrying an open database across a fork, so the child must never use this file.
             _unusable.add(os.path.realpath(self.path))
             _inherited.append(self._connection)
             self._connection = None
@@ -358,8 +356,8 @@ _unusable: set[str] = set()
 
 def _before_fork() -> None:
     _fork.closed = []
-    # Each open SQLite file has a mutex. To avoid deadlocks, acquire these in the order in which the file objects were
-    # created. `valuerefs` returns a copy of the list, so other threads cannot change it during the loop.
+    # `close_for_fork` takes each file's mutex. To avoid deadlocks, always visit the files in the order of their
+    # creation. `valuerefs` returns a copy, so other threads may add files meanwhile.
     for reference in _files.valuerefs():
         file = reference()
         if file is not None and file.close_for_fork():

@@ -28,8 +28,8 @@ NETWORK = frozenset(
 
 Docker Desktop shows the folders of its host as ``fakeowner``."""
 
-# Rows of the table `claim` (lock requests) refer to their lock by its address rather than by a numeric id, which saves
-# a write when a free lock is acquired.
+# The table `claim` holds lock requests. They refer to their lock by name, such as "lock:invoice", rather than by a
+# numeric id. Acquiring a free lock takes one write less that way.
 SCHEMA = """
 CREATE TABLE meta (boot TEXT NOT NULL, last_token INTEGER NOT NULL);
 CREATE TABLE turnstile (
@@ -76,8 +76,8 @@ CREATE TABLE entry (             -- the cell's value is the entry with an empty 
 ) WITHOUT ROWID;
 """
 
-# The `size` table stores the semaphore capacity that each waiting client has specified. It is a separate table so that
-# the database file stays compatible with holdfast's first release, which does not store this value.
+# Every client of a semaphore states its total number of permits, and this table stores that number for waiting clients.
+# The table is separate so that the first version of holdfast can still use the file.
 SIZES = """
 CREATE TABLE IF NOT EXISTS size (
     turnstile TEXT NOT NULL, token INTEGER NOT NULL, capacity INTEGER NOT NULL,

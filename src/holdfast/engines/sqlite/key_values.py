@@ -25,7 +25,8 @@ BUSY_S = 2.0
 EXPIRED_PER_PUT = 2
 """How many expired keys each `put` deletes at most."""
 
-# A row keeps its `number` when its value is updated, so a scan ordered by `number` misses no key.
+# Scans go through this table page by page, in the order of `number`. An update never changes a row's `number`, so a row
+# cannot move into a page that was already read.
 SCHEMA = """
 CREATE TABLE kept (
     number INTEGER PRIMARY KEY AUTOINCREMENT,

@@ -55,10 +55,12 @@ class SignalListener:
         self._deliver: Deliver | None = None
         self._resync: Callable[[], None] | None = None
         self._binding = threading.Lock()
-        self._paused = False  # This is true while the periodic check that other processes are still alive is paused.
+        # A client that waits for a lock checks regularly whether the processes ahead of it have died. This is True
+        # while those checks are paused.
+        self._paused = False
         self._in_a_row = 0
-        # An application thread may read the notification socket itself while it waits for a lock. `_reader` identifies
-        # the thread that does so, or is None. Only the reading thread changes it, so no mutex is needed.
+        # Identifies the application thread that is reading the socket while it waits for a lock, or is None. A thread
+        # sets and clears this for itself, without a mutex.
         self._reader: object = None
         self._reader_thread = 0
         self._reader_is_awake = False
@@ -113,8 +115,8 @@ class SignalListener:
             deliver(signal)
 
     def resume(self) -> None:
-        """Wake the listener's thread if it is paused, so that it resumes its periodic checks of whether
-        other processes are alive.
+        """Restart the periodic checks for crashed lock holders and waiters, if they were paused while this
+        client had nothing to wait for.
         """
         if self._paused:
             self._wake()
@@ -150,7 +152,7 @@ class SignalListener:
     # notification socket itself.
 
     def begin(self, reader: object) -> bool:
-        """Make the calling thread the one that reads the notification socket, on behalf of all threads of this client.
+        """Let the calling thread, which is about to wait for a lock, read this client's socket for lock notifications.
 
         ``reader`` is any object that identifies the caller. Return False if the socket is not open, or if an event loop
         or another waiting thread is already reading it.
@@ -187,8 +189,8 @@ class SignalListener:
             if receiver is None or self._is_closed():
                 time.sleep(min(timeout_s, TICK_S))
             elif receiver is self._socket.receiver and not self.receive(receiver):
-                # Wait on `receiver` only if it is still the current socket, because a socket that was
-                # replaced may already be closed.
+                # The socket `receiver` is replaced if someone deletes its file. Wait on it only if that has not
+                # happened, because a replaced socket may already be closed.
                 _wait_function(receiver)(timeout_s)
                 self._reader_is_awake = True
                 self.receive(receiver)
@@ -199,8 +201,8 @@ class SignalListener:
     def interrupt(self) -> None:
         """Wake the thread that is blocked reading the socket on which notifications about locks arrive."""
         assert self._socket is not None
+        # If the thread that reads the socket is already awake, it is about to check for notifications anyway.
         if not self._reader_is_awake:
-            # If the thread is already awake, it is about to check for new notifications anyway.
             self._socket.wake()
 
     # The following methods receive notifications in a dedicated background thread.
@@ -229,8 +231,8 @@ class SignalListener:
                 idle = 0 if self.watcher.needed else idle + 1
                 self._paused = idle > IDLE_TICKS
                 if self._paused and (self.watcher.needed or self._is_closed()):
-                    # Just before `_paused` was set, another thread began to wait for a lock or closed this listener.
-                    # That thread saw no need to wake this one, so do not go to sleep.
+                    # Do not go to sleep: another thread has just begun to wait for a lock, or has closed the client. It
+                    # may have read `_paused` while that was still False, and would then not wake us.
                     continue
                 pause_s = None if self._paused else TICK_S
                 try:
@@ -240,8 +242,8 @@ class SignalListener:
                     elif wait_readable(pause_s) and self._reader is None and self._is_current(receiver):
                         self._receive_all(receiver)
                         if self._reader is not None:
-                            # Another thread has meanwhile taken over reading the socket. This thread may have consumed
-                            # a wake-up message meant for it, so send another one.
+                            # Another thread has just started to read this socket too. We may have swallowed a datagram
+                            # that was meant to wake that thread, so wake it again.
                             self.interrupt()
                     if not self._paused and (now := monotonic()) >= next_tick:
                         next_tick = now + TICK_S * 0.9
@@ -279,7 +281,7 @@ class SignalListener:
         self.run_on(loop, new)
 
     def leave(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Stop receiving notifications on an event loop, and close the socket."""
+        """Stop the event loop from reading the socket on which lock notifications arrive, and close that socket."""
         receiver, self._read_by_loop = self._read_by_loop, None
         if receiver is not None:
             loop.remove_reader(receiver)
@@ -297,8 +299,8 @@ class SignalListener:
         """
         self._tick()
         self._paused = True
-        # Keep checking only while a caller is waiting for a lock. `_paused` must be set before the test below. Then a
-        # caller that starts to wait right after the test sees `_paused`, and restarts the checks.
+        # `_paused` is set before this test to avoid a race. A caller that starts to wait for a lock just after the test
+        # then sees the flag, and restarts the timer.
         if self.watcher.needed and not self._is_closed():
             self._paused = False
             asyncio.get_running_loop().call_later(TICK_S, self._tick_repeatedly)

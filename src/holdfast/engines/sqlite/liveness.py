@@ -64,8 +64,8 @@ class LivenessLock:
         _locks.add(self)
 
     def __del__(self) -> None:
-        # The client was never closed, so it may still hold distributed locks. Leave this file behind, unlocked. Other
-        # processes take that as a sign that the client has died, and release its locks.
+        # The client was never closed, so it may still hold distributed locks. Keep its lock file on disk. Other
+        # processes will find the file unlocked, conclude that the client has died, and release those locks.
         self.close(remove=False)
 
     def _open_and_lock(self, mode: int) -> int:
@@ -92,9 +92,10 @@ class LivenessLock:
         return self._is_at_path(self.fd)
 
     def close(self, *, remove: bool) -> None:
-        """Unlock and close the file."""
-        # A file that is left behind unlocked tells other processes that this one has ended. They then release the
-        # distributed locks that it still held.
+        """Unlock and close the file that shows that this process is alive. With ``remove``, also delete it.
+
+        If the file is kept, other processes take this one for dead, and release its distributed locks.
+        """
         if self.fd >= 0:
             if remove:
                 self._path.unlink(missing_ok=True)
@@ -122,22 +123,26 @@ class _OpenLockFile:
 
 
 class LivenessChecks:
-    """Checks whether other processes are alive, by trying to lock their lock files in ``folder``."""
+    """Checks whether other processes are alive.
+
+    Each process keeps a file in ``folder`` locked for as long as it lives. So if we can lock that
+    file, the process has ended.
+    """
 
     def __init__(self, folder: Path) -> None:
         self._folder = str(folder)
         self._opened: dict[str, _OpenLockFile] = {}
 
     def is_alive(self, inbox: str) -> bool:
-        """Return False if another process is known to have ended, and True otherwise.
+        """Return whether the process with the id ``inbox`` is still alive. If in doubt, return True.
 
-        ``inbox`` is the random id that the process uses in the name of its lock file. It is not a pid.
+        The id is a random string that holdfast assigns, not a pid.
         """
         opened = self._opened.get(inbox)
         if opened is not None and not _try_lock(opened.fd, shared=True):
             return True
-        # Even if the cached lock file is unlocked, the process may have replaced it with a new
-        # one, so open the path again.
+        # A live process keeps its lock file locked. But it may have recreated that file since we last opened it, so
+        # open it afresh before declaring the process dead.
         self._opened.pop(inbox, None)
         try:
             opened = _OpenLockFile(f"{self._folder}/{inbox}{SUFFIX}")
@@ -156,7 +161,6 @@ class LivenessChecks:
 
 def dead_processes(folder: Path) -> Iterator[str]:
     """Yield the ids of processes that have ended without deleting their lock file in ``folder``."""
-    # Each file is deleted once the caller asks for the next id.
     names = [name for name in os.listdir(folder) if name.endswith(SUFFIX)]
     for name in random.sample(names, min(MAX_STALE_CHECKS, len(names))):
         path = folder / name
@@ -167,6 +171,7 @@ def dead_processes(folder: Path) -> Iterator[str]:
         try:
             if _try_lock(fd, shared=False):
                 yield name.removesuffix(SUFFIX)
+                # The caller has now cleaned up after the dead process, so its lock file is no longer needed.
                 path.unlink(missing_ok=True)
         finally:
             os.close(fd)

@@ -149,10 +149,10 @@ class SqliteProcess:
     # The following methods notify other clients after a transaction has ended.
 
     def _after_commit(self, tx: TurnstileTransaction, signal_socket: SignalSocket) -> None:
-        """Send the notifications that the committed transaction ``tx`` has queued for other clients.
+        """Do the work that the transaction ``tx`` has left for after its commit.
 
-        A waiting client also watches the processes ahead of it in a lock's queue, in case they crash. Update that
-        watch list from ``tx`` too.
+        Send its lock notifications to other clients. Also start or stop checking for crashes of the processes that
+        this client is waiting behind.
         """
         watcher = self.listener.watcher
         for address, waiter, inboxes in tx.watches:
@@ -176,8 +176,9 @@ class SqliteProcess:
             )
 
     def _send(self, signal_socket: SignalSocket, inbox: str, sent: Sequence[Signal]) -> bool:
-        """Send the notifications ``sent`` to the client whose id is ``inbox``. Return False if that
-        client's process has ended.
+        """Send lock notifications to a client. Return False if that client's process has ended.
+
+        ``inbox`` is the recipient's id, and ``sent`` is the list of notifications.
         """
         if inbox == self.inbox:
             for signal in sent:
@@ -195,11 +196,10 @@ class SqliteProcess:
             return True
 
     def _unwatch_for(self, inbox: str, addresses: Iterable[str]) -> None:
-        """Cancel a dead client's subscriptions to changes in the queues of the locks ``addresses``.
+        """Unsubscribe a dead client from notifications about some locks. Do nothing if the database is busy.
 
-        ``inbox`` is the id of that client.
+        ``inbox`` is the id of the client, and ``addresses`` are the names of the locks.
         """
-        # This cleanup is skipped if the SQLite file is busy.
 
         def work(db: sqlite3.Connection) -> None:
             for address in addresses:
@@ -208,8 +208,8 @@ class SqliteProcess:
         with contextlib.suppress(Unavailable):
             self._database.run(work, 0.0, wait=False)
 
-    # The next two methods start and stop notifications about clients that join or leave the queue `turnstile`. They are
-    # used to follow the members of a group.
+    # The next two methods start and stop notifications about clients that join or leave a group. The argument
+    # `turnstile` identifies the group.
 
     def watch(self, turnstile: Turnstile) -> Request[None]:
         self._watched.add(turnstile.address)
@@ -312,7 +312,8 @@ class SqliteProcess:
             if self._liveness_lock is not None and signal_socket is not None:
                 try:
                     self._clean_up_after(self.inbox, CLOSE_S, signal_socket)
-                except HoldfastError:  # the next process that opens the file will clean up
+                except HoldfastError:
+                    # Our locks could not be released. The next process that opens the database will release them.
                     self._liveness_lock.close(remove=False)
                 else:
                     self._liveness_lock.close(remove=True)

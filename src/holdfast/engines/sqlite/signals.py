@@ -31,7 +31,7 @@ datagrams that do not start with this key.
 
 PATH_BYTES = 100  # a Unix socket path of this length is allowed on every operating system
 PER_DATAGRAM = 64
-# This character separates the fields in a datagram. No field can contain it, because it is not valid in UTF-8.
+# This character separates the fields in a datagram. It is sent as the byte 0xFF, which never occurs in UTF-8 text.
 SEPARATOR = "\udcff"
 FULL = 8
 """If a receiver finds this many datagrams waiting, it assumes that its socket's queue overflowed and that notifications
@@ -116,8 +116,8 @@ class SignalSocket:
             try:
                 self._send(inbox, text.encode(errors="surrogateescape"))
             except BlockingIOError:
-                # The receiver's queue is full, so this datagram is lost. That is safe: the receiver will notice its
-                # backlog, and re-read the state of all its locks.
+                # The receiver's queue is full, so this datagram is lost. That is safe: a receiver that finds its queue
+                # full assumes a loss, and re-reads the state of all its locks.
                 return True
             except OSError as error:
                 if error.errno in _NO_RECEIVER:
@@ -167,7 +167,7 @@ class SignalSocket:
             self._send(self._inbox, WAKE)
 
     def read(self, data: bytes) -> list[Signal]:
-        """Parse the notifications that another process has sent."""
+        """Parse the datagram ``data`` into a list of lock notifications, such as "the lock was granted"."""
         if not data.startswith(self._key):
             return []
         parts = iter(data[len(self._key) :].decode(errors="surrogateescape").split(SEPARATOR))

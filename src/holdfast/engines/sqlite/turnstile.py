@@ -137,7 +137,7 @@ class TurnstileTransaction(ClaimsTransaction):
         found: list[Listed] = []
         for address in addresses:
             if not address.startswith(self.prefix):
-                # The addresses are sorted, so all later ones belong to other namespaces.
+                # `addresses` is a sorted list of lock names. Once one lacks our prefix, all later ones lack it too.
                 return Page(tuple(found))
             plain = address[len(self.prefix) :]
             if is_named(plain, prefix) and (stored := self._sweep(address)) is not None:
@@ -186,14 +186,14 @@ class TurnstileTransaction(ClaimsTransaction):
             (self.now + claim.ttl_s, claim.inbox, address, token),
         )
         if claim.inbox == self.inbox:
-            # The queue entry now belongs to this process. `inbox` is the id of the process that owned it before,
-            # which may have died. Mark that process as alive for this transaction only, to skip the clean-up
-            # that its death would trigger.
+            # We may just have taken this lock request over from another process, whose id is `inbox`. Count
+            # that process as alive during this transaction. Otherwise, if it has died, its remaining
+            # requests could be deleted here.
             self.alive[inbox] = True
         if token > stored.frontier:
             stored = self._remove_dead(address, stored, self._other_processes(address, token)) or stored
             if self._is_resizable(address):
-                # A process that runs an older version of holdfast may have left clients waiting although permits are
-                # free. Grant those permits now. `_remove` does that even when it has nothing to remove.
+                # Grant any free permits to waiting clients, in case a process with an older holdfast failed to. Every
+                # call of `_remove` ends by doing that, so call it with nothing to remove.
                 stored = self._remove(address, stored, ()) or stored
         return self._status(address, stored, token, claim.id)

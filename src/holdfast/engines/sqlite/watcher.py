@@ -32,47 +32,47 @@ class ProcessWatcher:
     def __init__(self, is_alive: Callable[[str], bool]) -> None:
         self._is_alive = is_alive
         self._expected: dict[Signal, str] = {}
-        # `expect` and `forget` may run in any thread, so they only append to this thread-safe deque. `tick` applies the
-        # changes. No other method uses the remaining attributes, so they need no mutex.
+        # Any thread may append to this deque, and only the method `tick` takes items out. The attributes that follow
+        # are used only during `tick`, so they need no mutex.
         self._changes: deque[tuple[str, Signal, Iterable[str] | None]] = deque()
-        # Maps each lock's address to this client's requests that are waiting for it, oldest first. A request is
-        # represented by the `Signal` to send in order to wake it. The inner dict serves as an ordered set.
+        # For each lock name, the notifications that would wake this client's waiting threads or tasks. The inner dict
+        # is used as an ordered set, oldest waiter first.
         self._waiting: dict[str, dict[Signal, None]] = {}
-        # Maps the id of another process to the addresses of the lock queues in which it is ahead of this client.
+        # Maps the id of another process to the names of the locks for which we are waiting behind it.
         self._ahead: dict[str, dict[str, None]] = {}
         self._turns: deque[str] = deque()
 
     @property
     def needed(self) -> bool:
-        """Whether checks for dead processes are needed. They are needed only while this
-        client is waiting for a lock.
+        """Whether this client is waiting for a lock, and therefore needs to check if the
+        processes ahead of it have crashed.
         """
         return bool(self._expected)
 
     def expect(self, address: str, waiter: Signal, inboxes: Iterable[str]) -> None:
-        """Start to monitor the processes that are ahead of this client in the queue of the lock ``address``.
+        """Start to check for crashes of the processes that are ahead of this client in a lock's queue.
 
-        ``inboxes`` are the ids of those processes. If one of them dies, the client is woken with
-        the notification ``waiter``.
+        - ``address``: the name of the lock.
+        - ``waiter``: the notification that wakes this client if one of them dies.
+        - ``inboxes``: the ids of the processes.
         """
         self._expected[waiter] = address
         self._changes.append((address, waiter, inboxes))
 
     def forget(self, waiter: Signal) -> None:
-        """Stop checking whether the processes ahead in a lock's queue have died, because this client
-        no longer waits behind them.
+        """Stop checking for crashed processes on behalf of a lock request that is no longer waiting.
 
-        ``waiter`` is the value that was passed to `expect` when the wait began.
+        ``waiter`` is the notification that would have woken the request after such a crash.
         """
         address = self._expected.pop(waiter, None)
         if address is not None:
             self._changes.append((address, waiter, None))
 
     def tick(self) -> list[Signal]:
-        """Check the next few monitored processes for liveness. Repeated calls cycle through all of them.
+        """Check whether a process that this client is waiting behind, in a lock's queue, has died.
+        Each call checks the next few.
 
-        If one has died, this client's lock requests that wait behind it must be woken. Return the list of wake-up
-        notifications for the caller to deliver.
+        Return notifications that wake the affected threads or tasks. The caller must deliver them.
         """
         while self._changes:
             self._apply(*self._changes.popleft())
@@ -99,9 +99,10 @@ class ProcessWatcher:
             self._ahead[inbox][address] = None
 
     def _next(self) -> list[str]:
-        """Return the ids of the next few processes to check for liveness, in round-robin order.
+        """Pick the next few processes to check for a crash, and return their ids.
 
-        Also stop monitoring any process that is no longer ahead of this client in a lock's queue.
+        This method cycles through the processes that are ahead of this client in a lock's queue. It
+        drops those that no longer are.
         """
         batch: list[str] = []
         for _ in range(min(CHECKS_PER_TICK, len(self._turns))):
@@ -119,15 +120,15 @@ class ProcessWatcher:
     def _signals_for(self, address: str) -> Iterable[Signal]:
         """Yield the notifications to deliver after a process in the queue of the lock ``address`` has died.
 
-        Every subscriber to changes of the queue gets one. Among this client's waiters, only the oldest gets one. That
-        is enough, because the woken thread or task removes the dead process from the queue for everyone.
+        They go to this client's oldest waiting thread or task, and to any code that has
+        subscribed to changes of the queue.
         """
         nudged = False
         for waiter in self._waiting.get(address, {}):
             if waiter.kind == model.CHANGED:
                 yield waiter
             elif not nudged:
-                # Wake only one of the waiting lock requests. It will remove the dead process from the lock's queue,
-                # which unblocks the others too.
+                # A process in the lock's queue has died. Waking one waiting thread is enough: it removes the dead
+                # process from the queue, which unblocks the other threads too.
                 nudged = True
                 yield waiter

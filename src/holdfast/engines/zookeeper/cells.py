@@ -49,8 +49,8 @@ and value are counted separately.
 
 
 class CellHeader(NamedTuple):
-    """The metadata that ZooKeeper stores for a cell (a value that only a lock's holder may write): the permitted
-    writer, the value's version, and the id and result of the last write.
+    """The metadata of a lock-protected value in ZooKeeper: who may write the value, its version, and
+    details of the last write.
     """
 
     fence: Fence
@@ -63,15 +63,15 @@ class CellHeader(NamedTuple):
     node_version: int
 
     def pack(self) -> bytes:
-        """Serialize this header of a stored value to the JSON form in which ZooKeeper keeps it."""
+        """Serialize this metadata as JSON, for storing in a ZooKeeper node."""
         fields = {"layout": LAYOUT, "fence": self.fence, "version": self.version}
         return json.dumps({**fields, "op": self.op_id, "applied": self.applied}).encode()
 
     @property
     def reply(self) -> CellReply:
-        """The reply to the most recent write of a stored value, rebuilt from the value's metadata.
+        """The result of the last write to a value in ZooKeeper.
 
-        A client that retries that write gets this reply again, and nothing is written twice.
+        If a client retries that write, it gets this result again, and nothing is written twice.
         """
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)
@@ -86,11 +86,11 @@ class CellOperations:
         self.state = state
 
     def open(self, cell: str, fence: Fence) -> Operation[CellReply]:
-        """Open a cell (a value that only a lock's holder may write) for writing, and return its
-        current value and version.
+        """Make a lock holder the only client that may write the value named ``cell``. Return the
+        current value and its version.
 
-        The cell is created if it is missing. ``fence`` contains the caller's fencing token, and from now on, writes
-        with an older fence are refused.
+        ``fence`` contains the holder's fencing token. From now on, writes by earlier holders are refused. An empty
+        record is created if none exists.
         """
         state, base = self.state, self.state.cell_path(cell)
         for _ in range(TRIES):
@@ -133,7 +133,6 @@ class CellOperations:
 
         ``op_id`` is a unique id that makes it safe to retry the write.
         """
-        # A request that is repeated with the same `op_id` is executed only once.
         state, base = self.state, self.state.cell_path(cell)
         paths = {change.key: f"{base}/{ENTRY}{node_name(change.key)}" for change in changes}
         sync: list[Any] = []
@@ -242,8 +241,8 @@ class CellOperations:
             for start in range(0, len(names), DELETED_AT_ONCE):
                 steps = [Delete(f"{base}/{name}", -1) for name in names[start : start + DELETED_AT_ONCE]]
                 yield [Transaction(steps)]
-            # The ZooKeeper node of the cell is deleted after its children, so that a partly
-            # deleted cell can still be found.
+            # Delete the parent znode `base` last. If this function is interrupted, a later call can then still
+            # find the remaining children.
             (reply,) = yield [Delete(base, -1)]
             if isinstance(reply, NoNodeError):
                 return False

@@ -63,14 +63,13 @@ class _ImmediateQueue:
 class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
     """A kazoo handler: the object that a KazooClient uses to start its connection thread, open
     sockets and run callbacks.
-    """
 
-    # Unlike kazoo's own handlers, which use several threads, this handler uses a single thread. `last_error` says why
-    # the last connection attempt failed.
+    Unlike kazoo's own handlers, this one uses only a single thread.
+    """
 
     queue_impl: ClassVar[Any] = _ImmediateQueue
     thread: threading.Thread | None = None
-    last_error = ""
+    last_error = ""  # why the last attempt to connect to ZooKeeper failed
 
     def start(self) -> None:
         self._running = True
@@ -120,8 +119,8 @@ class _Handler(_threading.SequentialThreadingHandler):  # type: ignore[misc]
 
 class _Client(_client.KazooClient):  # type: ignore[misc]
     def _session_callback(self, state: Any) -> None:
-        # Block all writes to the socket before kazoo handles the change of session state. A request that another thread
-        # sent afterwards would never get a reply.
+        # Stop other threads from writing to the socket first. Once kazoo has handled this state change, it would never
+        # deliver a reply to their requests.
         self._connection.stop_writing()
         base: Any = super()
         base._session_callback(state)
@@ -145,7 +144,7 @@ _log.addFilter(_LogFilter())
 
 def new_client(target: ZooKeeperTarget) -> Any:
     """Return a new KazooClient, which is not connected yet."""
-    # When it loses its connection, it reconnects by itself.
+    # With `max_tries=-1` below, the client never stops trying to reconnect after it loses its connection.
     client = _Client(
         hosts=target.hosts + target.chroot,
         timeout=target.session_timeout_s,

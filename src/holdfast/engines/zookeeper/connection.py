@@ -86,11 +86,12 @@ class _SocketWrite:
     __slots__ = ("data", "entries", "sending", "sent", "xid")
 
     def __init__(self, entries: Sequence[Any], data: bytes, send: Callable[[bytes], int], xid: int) -> None:
-        # A signal handler may interrupt this socket write and finish it. The interrupted code then resumes, and must
-        # not repeat the work. So `entries` and `sending` are iterators: whoever consumes them first leaves them empty.
-        # `entries` yields the records that kazoo needs to match replies to requests.
+        # kazoo needs one entry per request to match up the replies. An iterator hands out each entry only once, even
+        # if a signal handler interrupts the code that reads it and reads it too.
         self.entries = iter(entries)
         self.data = data
+        # `map` is lazy: the first code to iterate over it calls `send(data)`, and later code finds it empty. So the
+        # data is never sent twice, even if a signal handler tries to send it too.
         self.sending = map(send, (data,))
         # After the send, this list holds one number: how many bytes the socket accepted. It stays empty if
         # the socket is full or broken.
@@ -123,8 +124,8 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         self._open = False  # whether threads may write to the socket
         self._unsent = b""  # These bytes remain from the last write, because the socket has not accepted them yet.
         self._write_begun: _SocketWrite | None = None
-        # A signal handler may send requests too, for example to release a lock. It then sets this flag, so that the
-        # code it interrupted knows to prepare its own write again.
+        # True if a signal handler sent requests while this thread was encoding its own. The thread must then encode
+        # them again, because the handler has used the same request ids.
         self._was_interrupted = False
 
     def post(self, requests: Sequence[tuple[Any, ReplySlot]]) -> None:
@@ -136,17 +137,19 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
             self._finish_write()
             self._was_interrupted = True
             while lock._is_owned():
-                # This is a signal handler, and the code that it interrupted still holds the write lock. The
-                # handler is about to wait for a reply. kazoo's I/O thread needs the lock to receive that reply, so
-                # release it to avoid a deadlock.
+                # We are in a signal handler, and the interrupted code holds the socket's mutex, `lock`. That code
+                # cannot continue until we return. Release the mutex for it, or kazoo's I/O thread could never
+                # receive the reply that we need.
                 lock.release()
         while not self._post(requests):
             pass
 
     def _post(self, requests: Sequence[tuple[Any, ReplySlot]]) -> bool:
-        """Write these requests, or queue them if the socket is busy."""
-        # Return False if nothing was sent and the caller must try again. That happens if a signal handler interrupts
-        # this call and sends requests of its own. The handler then uses up the request ids that this call had picked.
+        """Send ``requests`` to ZooKeeper, or queue them if the socket is busy.
+
+        Return False if a signal handler interrupted this call to send requests of its own. Nothing from ``requests``
+        was sent in that case, and the caller must try again.
+        """
         lock: Any = self._writing
         try:
             lock.acquire()
@@ -175,9 +178,8 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         write = self._new_write(requests)
         if self._was_interrupted:
             return False
-        # The requests in `write` already have their ids, and a signal handler that sends requests must not reuse them.
-        # So store `write` where a handler will find it and send it first. Python runs no handler between the `if` and
-        # this assignment, so there is no race.
+        # From here on, a signal handler that wants to send requests will first send this batch for us. The handler thus
+        # cannot reuse the batch's request ids. Python runs no handler between the `if` above and this line.
         self._write_begun = write
         self._finish_write()
         return True
@@ -203,8 +205,8 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
             write.sent.extend(write.sending)
         unsent = write.data[sum(write.sent) :]
         if self._write_begun is write:
-            # A signal handler that interrupts this method sends the pending data itself, and changes `_write_begun`.
-            # That has not happened, so record the result here.
+            # Mark this socket write as finished. The `if` skips this when a signal handler has interrupted us and
+            # finished the write already.
             self._write_begun, self._unsent, self._xid = None, unsent, write.xid
 
     def stop_writing(self) -> None:
@@ -224,8 +226,8 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         base: Any = super()
         timeouts = base._connect(host, hostip, port)
         with self._writing:
-            # `_open` lets other threads write to the socket themselves, instead of queueing their requests for the I/O
-            # thread. Allow that only without TLS, because two threads must not use one TLS socket.
+            # Without TLS, any thread may write to the socket. With TLS, only kazoo's I/O thread may, because a TLS
+            # socket is not thread-safe. The flag `_open` is True in the first case.
             self._open = type(self._socket) is BufferedSocket
         return timeouts
 

@@ -33,14 +33,14 @@ T = TypeVar("T")
 
 
 class ClaimOperation(NamedTuple):
-    """An operation on a lock request in ZooKeeper, such as queueing or releasing it.
+    """An operation on a lock in ZooKeeper, such as acquiring or releasing it, plus the details that
+    decide which session runs it.
 
-    A client has one ZooKeeper session for each lease TTL, and the operation must run in the right one. If ``ttl_s`` is
-    given, that is the session for this TTL. Otherwise it is the session that made the request. ``turnstile`` is the
-    lock, and ``claim_id`` is the id of the request.
+    A client has one ZooKeeper session per lock TTL. If ``ttl_s`` is set, it selects the session. Otherwise the session
+    that made the lock request ``claim_id`` is used.
     """
 
-    # This function takes a connection, and returns a generator of the messages to send to ZooKeeper.
+    # `start` is called with a connection. It returns a generator of the messages to send to ZooKeeper.
     start: Callable[[Any], Operation[Any]]
     turnstile: Turnstile
     claim_id: str
@@ -58,9 +58,10 @@ class ZooKeeperOperations(ParallelOperations):
         super().__init__(request.body(link) for request in requests)
 
     def fail(self, error: Callable[[bool], HoldfastError]) -> None:
-        """End all unfinished operations with an exception."""
-        # `error` is a function that returns the exception. Its argument says whether the operation has written
-        # anything.
+        """Abort the unfinished ZooKeeper operations of this batch, and give each an exception as its result.
+
+        ``error(wrote)`` builds each exception. ``wrote`` says whether that operation has sent a write to ZooKeeper.
+        """
         for index, _ in self._counts:
             self.results[index] = error(self._wrote[index])
             self._operations[index].close()
@@ -85,8 +86,8 @@ class ZooKeeperLinkBase:
         self.cells = CellOperations(self.state)
         self._namespace = namespace
         self._ttl_s = target.ttl_s
-        # All leases of a ZooKeeper session expire together, so each TTL needs its own connection and session. This
-        # connection serves the default TTL. The dict holds the connections for the other TTLs.
+        # The extra connections for locks with a non-default TTL, one per TTL. Each TTL needs its own ZooKeeper session,
+        # because all locks of a session expire together.
         self._others: dict[int, Self] = {}
         self._closed = False
 
@@ -221,7 +222,9 @@ class ZooKeeperLink(ZooKeeperLinkBase):
         return results
 
     def receives_replies(self) -> bool:
-        """Return whether the calling thread receives ZooKeeper's replies, and so must not wait for one."""
+        """Return whether the caller is running in a ZooKeeper I/O thread. Waiting for a reply in
+        that thread would deadlock.
+        """
         thread = threading.current_thread()
         return self.session.is_read_by(thread) or any(link.receives_replies() for link in list(self._others.values()))
 

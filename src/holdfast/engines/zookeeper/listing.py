@@ -53,8 +53,9 @@ def _view(claim: QueuedClaim, admitted: bool, content: Any, now: float) -> Claim
 
 
 def list_turnstiles(state: SessionState, prefix: str) -> Operation[Sequence[Turnstile]]:
-    """List the locks, elections and groups that are in use on ZooKeeper, sorted by address. Only those whose address,
-    such as ``lock:invoice``, starts with ``prefix`` are returned.
+    """List the locks, elections and groups of clients that are in use on ZooKeeper, sorted by full name.
+
+    A full name looks like ``lock:invoice``. Only those that start with ``prefix`` are listed.
     """
     all_addresses = yield from _read_addresses(state)
     addresses = [address for address in all_addresses if address.startswith(prefix)]
@@ -71,12 +72,13 @@ def list_page(state: SessionState, prefix: str, start: str) -> Operation[Page]:
     ``prefix`` filters them by name or by full address. For example, both ``inv`` and ``lock:inv`` match the lock
     ``invoice``. ``start`` is '' for the first page, and after that the previous page's ``next`` attribute.
     """
-    # Use a local variable, because a concurrent call of this function may replace the cached list `state.addresses`.
+    # `state.addresses` caches the names of all locks. Read it only once, because a concurrent listing may replace it.
     addresses = state.addresses
     if not start or not addresses:
         addresses = yield from _read_addresses(state)
     page, next_start = names_after(addresses, start, PAGE)
-    # ZooKeeper returns all names at once, so keep them until the last page was read.
+    # ZooKeeper can only return all lock names at once, but our caller gets them page by page. So
+    # cache them until the last page.
     state.addresses = addresses if next_start else []
     queues = yield from _read_queues(state, [address for address in page if is_named(address, prefix)])
     found = [

@@ -70,18 +70,16 @@ def tombstone_name(claim_id: str, existed: bool) -> str:
 
 
 def wanted_name(last: QueuedClaim) -> str:
-    """Return the name for a marker znode. The marker tells a lock's holders that another client wants the lock.
+    """Return the name for a znode that tells a lock's current holders that another client wants the lock.
 
-    ``last`` is the queue entry of the last of these holders.
+    ``last`` is the newest holder. The name includes its sequence number, so later holders can tell that
+    the message is not for them.
     """
     return f"{_WANTED}{last.sequence}"
 
 
 class ClaimQueue:
     """The queue of a lock at one moment, with an entry for each client in order of arrival."""
-
-    # `names` maps the ZooKeeper node name of each entry to its position in the queue. `orphans` lists the names of
-    # leftover nodes that no longer mean anything and can be deleted.
 
     # Long queues are read often, so the numeric fields of an entry are parsed only when they are needed.
     __slots__ = ("_admitted", "_fields", "_marked", "_tombstones", "names", "orphans")
@@ -108,7 +106,9 @@ class ClaimQueue:
             found.sort(key=lambda one: _distance(found[0][0], one[0]))
         self._admitted: int | None = None
         self._fields: list[list[str]] = []
+        # Maps the znode name of each lock request to its position in the queue.
         self.names: dict[str, int] = {}
+        # The names of obsolete znodes that can be deleted, such as duplicates of a lock request.
         self.orphans: list[str] = []
         ids: set[str] = set()
         for _, name, fields in found:
@@ -131,7 +131,7 @@ class ClaimQueue:
         return len(self._fields)
 
     def claim(self, position: int) -> QueuedClaim:
-        """Return the entry at a position of the queue, counted from 0."""
+        """Return the lock request at ``position`` in the lock's queue, counting from 0."""
         _, capacity, weight, announces, id, sequence = self._fields[position]
         name = "!".join(self._fields[position])
         return QueuedClaim(name, int(sequence), unquote(id), int(weight), int(capacity), announces == "a")
@@ -175,9 +175,9 @@ class ClaimQueue:
         return self.admitted < len(self) or self.is_marked(self.claim(self.names[name]))
 
     def is_marked(self, claim: QueuedClaim) -> bool:
-        """Return whether a marker znode tells the lock holder ``claim`` that another client wanted the lock.
+        """Return whether another client has asked for the lock that ``claim`` holds, and gave up without waiting.
 
-        A client leaves such a marker when it finds the lock taken and chooses not to wait.
+        Such a client is not in the lock's queue, but it leaves a marker znode behind.
         """
         return self._marked is not None and _distance(claim.sequence, self._marked) >= 0
 
@@ -188,16 +188,17 @@ class ClaimQueue:
         weights = (int(self._fields[other][2]) for other in range(position - 1, -1, -1))
         steps = rule.blockers(weights, int(self._fields[position][2]), int(self._fields[position][1]))
         if not steps and self.admitted < position:
-            # There are enough free permits for this entry, but it must not overtake an earlier entry that is still
-            # waiting. This happens if clients disagree on the semaphore's size. For example, 2 permits are in use, this
-            # client assumes a total of 3, and the earlier client assumes only 2.
+            # Enough permits are free for `name`, but it must not overtake the first waiter. So it is blocked by that
+            # waiter, and by whatever blocks that waiter. This happens only if clients disagree on the semaphore's size.
             first = "!".join(self._fields[self.admitted])
             return [first, *self.blockers(first)]
         return ["!".join(self._fields[position - 1 - step]) for step in steps]
 
     def predecessor(self, name: str) -> str:
-        """Return the name of the entry directly ahead of ``name`` in the lock's queue, if ``name`` is certain to get
-        the lock once that entry is released. Otherwise return ''.
+        """Return the name of the request directly ahead of ``name`` in a lock's queue, if releasing it is sure to free
+        enough permits for ``name``.
+
+        Otherwise return '', for example if that request has one permit and ``name`` needs two.
         """
         position = self.names[name]
         if not position:

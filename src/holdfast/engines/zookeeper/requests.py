@@ -65,8 +65,8 @@ class RequestBatch:
     callback ``done`` as one list.
     """
 
-    # The callback `done` runs in the connection's I/O thread or, if the ZooKeeper session has ended, in the
-    # thread that sent the requests.
+    # The callback that receives all replies normally runs in the connection's I/O thread. If the ZooKeeper session has
+    # ended, it runs in the thread that sent the batch.
 
     __slots__ = ("_arrived", "_done", "replies")
 

@@ -41,21 +41,21 @@ class OwnClaim:
         self.parent = parent
         self.path = path
         self.token = token
-        # A non-blocking attempt to acquire deletes its znode again if the lock is taken. This flag prevents that when
-        # the attempt is a repeat. It is set once the caller has been told that it holds the lock or is in the queue.
+        # Whether the caller has been told that it holds the lock or is waiting for it. Once this is True, a
+        # non-blocking acquire with the same request id no longer removes the request from the lock's queue.
         self.settled = False
         self.admitted = False
-        # Whether this client had to wait for the lock, in which case others may be waiting behind it.
+        # Whether this client had to wait for the lock. If so, the lock is treated as contended when it is released.
         self.waited = False
         self.wanted = False
         self.leaving = False  # whether a request to delete this queue entry has been sent
         # Whether a read of the lock's queue is in progress, to find out if this client now holds the lock.
         self.checking = False
-        # The znodes that this lock request watches, by name. Several requests of one client can share a watch, so each
-        # value is the set of all requests that share it.
+        # Maps the name of each znode that this lock request watches to all subscribers of that watch. This client's
+        # other lock requests may be among them.
         self.watched: dict[str, set[OwnClaim]] = {}
-        # The name of the queue entry directly ahead, if this client gets the lock as soon as that entry leaves. It is
-        # '' if other entries can still block this client, as with a writer behind several readers.
+        # The name of the znode just ahead in the lock's queue, whose release will give this client the lock. It is ''
+        # if one release may not be enough, as for a writer behind several readers.
         self.predecessor = ""
 
     @property
@@ -172,7 +172,9 @@ class SessionState:
             own.watched.clear()
 
     def has(self, own: OwnClaim) -> bool:
-        """Return whether this client still holds or waits for a lock through its queue entry ``own``."""
+        """Return whether the lock request ``own`` is still active, which means that it holds its
+        lock or is waiting for it.
+        """
         return self.own_claim(own.turnstile, own.id) is own
 
     def adopt(self, turnstile: Turnstile, queued: QueuedClaim, parent: str, stat: Any) -> OwnClaim | None:
@@ -183,7 +185,9 @@ class SessionState:
         return own
 
     def end_session(self) -> list[OwnClaim]:
-        """Handle the end of the ZooKeeper session: forget this client's entries in all lock queues, and return them."""
+        """Clear this client's local state after its ZooKeeper session has ended. Return a list of the lock requests
+        that were lost with the session.
+        """
         with self.lock:
             self.session_id = 0
             lost = self.all_claims()
@@ -210,7 +214,9 @@ class SessionState:
         return False
 
     def add_tombstone(self, path: str) -> list[Any]:
-        """Remember a new tombstone: a ZooKeeper node which says that a client has left a queue."""
+        """Note the ``path`` of a new tombstone, to delete it later. A tombstone is a temporary znode that
+        marks a lock request as ended.
+        """
         # Returns delete requests, for the caller to send, for the tombstones that are older than `TOMBSTONE_S` seconds.
         now = monotonic()
         self._tombstones.append((now, path))

@@ -23,8 +23,8 @@ MIN_TTL_S = 0.1
 class ZooKeeperTarget:
     """The addresses of a ZooKeeper ensemble, and the options for connecting to it."""
 
-    # `options` are arguments for a KazooClient, and include passwords. `session_timeout_s` is the session timeout for
-    # leases of the default length.
+    # `options` are arguments for a KazooClient, and include passwords. `session_timeout_s` is the default ZooKeeper
+    # session timeout. A lock ends with its session, so this timeout also determines the default lease length.
 
     hosts: str
     chroot: str

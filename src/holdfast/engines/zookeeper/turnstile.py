@@ -62,7 +62,9 @@ def read_queue(parent: str, state: SessionState) -> Operation[ClaimQueue]:
 
 
 class TurnstileOperations:
-    """The operations on lock queues in ZooKeeper: joining a queue, leaving it, and renewing leases."""
+    """An implementation of distributed locks on ZooKeeper. Its methods join a lock's queue, leave
+    that queue, and renew leases.
+    """
 
     # Most methods are generators: they yield requests to ZooKeeper, and are sent the replies.
 
@@ -83,7 +85,8 @@ class TurnstileOperations:
         for _ in range(TRIES):
             own = state.own_claim(turnstile, claim.id)
             if own is not None and own.leaving:
-                # An earlier attempt to delete this entry from the queue got no reply, so finish the deletion first.
+                # An earlier attempt to remove this request from the lock's queue got no reply. Finish the removal
+                # before queueing the request anew.
                 yield from self._delete(own)
                 continue
             if own is None and (nowait or (turnstile.address, claim.id) in state.unanswered):
@@ -112,11 +115,11 @@ class TurnstileOperations:
         """Return whether the lock request ``claim`` could be granted without waiting, given
         the lock's current ``queue``.
         """
-        # If the lock is not free, also tell its holders that another client wanted it.
         if len(queue):
             rule.check_capacity(turnstile, queue.capacity_of(turnstile))
         if queue.fits(claim.weight, turnstile.capacity):
             return True
+        # The lock is taken. Let its holders know that another client wanted it.
         yield from self._mark_wanted(self.state.turnstile_path(turnstile.address), queue)
         return False
 
@@ -148,7 +151,8 @@ class TurnstileOperations:
         try:
             return own, ClaimQueue(state.checked(children))
         except Misuse:
-            # The queue has entries in the format of another version of holdfast, so remove this client's entry again.
+            # `Misuse` means that an incompatible version of holdfast uses this lock. Delete the znode that this client
+            # has just added to the lock's queue.
             yield from self._delete(own)
             raise
 
@@ -227,8 +231,8 @@ class TurnstileOperations:
         """
         state, parent = self.state, self.state.turnstile_path(turnstile.address)
         own = state.own_claim(turnstile, claim_id)
-        # `own.leaving` means that an earlier request to delete this queue entry was sent but not answered. That request
-        # may have succeeded, so report that the entry existed even if it is gone now.
+        # This method returns whether the request was in the lock's queue. If this is a retry, the answer is yes even
+        # when the znode is gone: the first attempt may have deleted it.
         existed = own is not None and own.leaving
         if own is not None and not tombstone and (yield from self._delete(own)):
             return True
@@ -238,9 +242,8 @@ class TurnstileOperations:
                 return earlier
             queued = queue.find(claim_id)
             if queued is not None and own is None and not tombstone:
-                # The entry belongs to another client, which is being evicted. Just delete it. A normal release can also
-                # leave a marker znode, called a tombstone. Here that marker would make the evicted client think that it
-                # had released the lock itself.
+                # This call evicts another client from the lock's queue. Delete its znode without leaving a "released"
+                # marker (tombstone). That client would take the marker as proof that its own release had succeeded.
                 (reply,) = yield [Delete(f"{parent}/{queued.name}", -1)]
                 if isinstance(reply, NoNodeError):
                     continue
@@ -259,7 +262,9 @@ class TurnstileOperations:
         )
 
     def _delete(self, own: OwnClaim) -> Operation[bool]:
-        """Delete this client's entry in a queue, and return whether there was one."""
+        """Remove this client's request ``own`` from a lock's queue in ZooKeeper. Return
+        whether the request was there.
+        """
         tried, own.leaving = own.leaving, True
         (reply,) = yield [self._delete_request(own)]
         results = step_results(reply)
@@ -274,21 +279,21 @@ class TurnstileOperations:
 
     def _delete_request(self, own: OwnClaim) -> Any:
         """Return the request that deletes this client's entry in the queue of a lock."""
-        # If other clients may be waiting, the request also changes the data of the entry's ZooKeeper node before
-        # deleting it. The next client watches that node, and learns from the change that it now holds the lock.
+        # On a contended lock, write to the holder's znode just before deleting it. The next waiter watches that znode,
+        # and takes the write to mean "the lock is yours now".
         delete = Delete(own.path, -1)
         if not (own.admitted and own.waited):
             return delete
         return Transaction([SetData(own.path, b"", -1), delete])
 
     def _add_tombstone(self, parent: str, claim_id: str, queued: QueuedClaim | None, existed: bool) -> Operation[bool]:
-        """Create a tombstone: a znode that records that the lock request ``claim_id`` has ended.
+        """Mark the lock request ``claim_id`` as ended, by creating a marker znode (tombstone) under
+        the lock's path ``parent``.
 
-        ``parent`` is the path of the lock's queue. ``queued`` is the request's entry in that queue, or None. The entry
-        is deleted in the same transaction. ``existed`` says whether the request was in the queue, and is stored in the
-        tombstone.
+        The same transaction deletes ``queued``, the request's znode, if it still has one. The marker stores
+        ``existed``: whether the caller found the request in the lock's queue, now or on an earlier try.
 
-        Return False if the transaction failed because other clients changed the queue meanwhile.
+        Return False if a concurrent change made the transaction fail.
         """
         state = self.state
         # The tombstone node records that the lock request has ended, so that a delayed message cannot queue it again.
@@ -324,8 +329,8 @@ class TurnstileOperations:
         for turnstile, claim in items:
             parent, own = state.turnstile_path(turnstile.address), state.own_claim(turnstile, claim.id)
             if own is not None and own.is_member and own.admitted:
-                # This lease is a membership in a group of processes. Check only that the member's own znode exists. If
-                # all n members fetched the full member list on every renewal, the total cost would be O(n²).
+                # To confirm that a process is still a member of its group, check only its own znode. If each of n
+                # members listed the whole group instead, a round of renewals would cost O(n²).
                 path = own.path
                 requests[path] = Exists(path, None)
             else:

@@ -49,8 +49,8 @@ class ClaimWatcher:
         self.resync: Callable[[], None] = lambda: None
         self._session = session
         self._state = session.state
-        # The locks and groups that this client watches for clients joining or leaving. Each key is a kind and a
-        # name, such as "group:workers".
+        # This client is notified when anyone joins or leaves these locks and process groups. The keys look like
+        # "lock:invoice" or "group:workers".
         self._turnstiles: dict[str, Turnstile] = {}
         # kazoo keeps every distinct watch callback in memory, so create only one for each watched group
         # of processes, and reuse it.
@@ -125,10 +125,10 @@ class ClaimWatcher:
         """Read the queue of a lock from ZooKeeper again, to see whether this client's waiting
         entry ``own`` now has the lock.
         """
-        # The client is notified if it has the lock now, or if its entry was deleted.
         if own.checking or own.admitted or not self._state.has(own):
             return
         own.checking = True
+        # `_on_checked` gets the reply. It notifies the client if its lock request has been granted or deleted.
         self._session.exchange([GetChildren(own.parent, None)], functools.partial(self._on_checked, own))
 
     def _on_checked(self, own: OwnClaim, replies: list[Any]) -> None:
@@ -163,8 +163,8 @@ class ClaimWatcher:
         except HoldfastError:
             return None
 
-    # The following methods watch the children of a queue's ZooKeeper node, to notice clients that join or leave it.
-    # This is needed for locks that this client holds, and for groups whose members it follows.
+    # The following methods notice when other clients join or leave a lock's queue or a process group. They do so by
+    # watching the children of its znode.
 
     def children_callback(self, turnstile: Turnstile) -> Any:
         """Return the function that ZooKeeper's watch calls when clients join or leave a queue."""
@@ -182,8 +182,9 @@ class ClaimWatcher:
             self._state.notify(model.CHANGED, address)
         held = [own for own in self._state.claims_at(address) if own.admitted and not own.wanted and not own.is_member]
         if held:
-            # Set a watch on the queue only if this client holds the lock exclusively. If many clients shared the lock
-            # and all watched, each would re-read the whole queue at every change.
+            # Read the lock's queue to learn whether another client wants the lock that this client holds.
+            # Only an exclusive holder also sets a watch. Many shared holders would otherwise all re-read
+            # the queue at every change.
             is_sole = any(own.weight >= turnstile.capacity for own in held)
             listing = GetChildren(held[0].parent, self.children_callback(turnstile) if is_sole else None)
             self._session.exchange([listing], functools.partial(self._on_holders_checked, held))
@@ -201,8 +202,8 @@ class ClaimWatcher:
                 self._on_wanted(own)
 
     def watch(self, turnstile: Turnstile) -> Operation[None]:
-        """Subscribe to changes of the lock or group ``turnstile``. A notification follows whenever anyone
-        joins or leaves its queue.
+        """Start notifying this client whenever another client joins or leaves ``turnstile``, which is a lock's
+        queue or a group of processes.
         """
         replies = yield self._watch_requests(turnstile)
         if not isinstance(replies[0], NodeExistsError):
@@ -210,7 +211,9 @@ class ClaimWatcher:
         self._state.checked(replies[1])
 
     def unwatch(self, turnstile: Turnstile) -> None:
-        """Stop notifying this client of changes to the queue ``turnstile``."""
+        """Stop notifying this client when others join or leave ``turnstile``, which is a lock's
+        queue or a group of processes.
+        """
         self._turnstiles.pop(turnstile.address, None)
 
     def _watch_requests(self, turnstile: Turnstile) -> list[Any]:
@@ -231,8 +234,8 @@ class ClaimWatcher:
 
         def on_reply(replies: list[Any]) -> None:
             if isinstance(replies[0], NoNodeError):
-                # ZooKeeper deleted the znode of the lock's queue because it was empty, which also ended the watch on
-                # it. Recreate the znode and watch it again.
+                # ZooKeeper deletes a lock's znode once its queue is empty, so there was nothing to watch.
+                # `_watch_requests` recreates the znode and then sets the watch.
                 self._session.exchange(self._watch_requests(turnstile), ignore)
 
         path = self._state.turnstile_path(turnstile.address)

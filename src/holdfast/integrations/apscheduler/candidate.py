@@ -48,9 +48,9 @@ slow, the leader polls less often.
 
 
 class SchedulerCandidate:
-    """The leader-election candidate of one APScheduler scheduler.
+    """An object that takes part in a leader election on behalf of one APScheduler scheduler. Only the winner runs jobs.
 
-    It also stores when the scheduler's in-memory jobs last ran, so that the next leader can continue their schedules.
+    It also saves when each in-memory job last ran, so that the next leader can continue the schedule.
     """
 
     def __init__(self, scheduler: Any, client: Client, election: Election) -> None:
@@ -108,7 +108,8 @@ class SchedulerCandidate:
         self._thread = threading.Thread(target=self._run, name="holdfast-apscheduler", daemon=True)
         self._thread.start()
 
-    # The following methods are called by the scheduler, not by this object's background thread.
+    # The following methods are called from APScheduler's side. The leader election itself runs
+    # separately, in `self._thread`.
 
     @property
     def leads(self) -> bool:
@@ -120,56 +121,53 @@ class SchedulerCandidate:
         self._closing = True
         self._news.set()
         if leads:
-            # Wait for the election thread to give up the leadership. Another scheduler can then take over at once, even
-            # if this program exits next.
+            # Wait until the background thread has resigned as leader. A standby process can then take over at once,
+            # even if this program exits right away.
             self._thread.join(RESIGN_S)
 
     def note_change(self) -> None:
-        """Wake the election thread, because the APScheduler scheduler was paused or resumed, or has a new job store."""
+        """Report that the APScheduler scheduler was paused or resumed, or got a new job store. This wakes the
+        background thread that handles its leader election.
+        """
         self._news.set()
 
     def note_next_check(self, wait_s: float | None, failed: bool) -> None:
-        """Record that the scheduler will next check for due jobs in ``wait_s`` seconds. None means that
-        it sleeps until it is woken.
+        """Record that APScheduler will next check for due jobs in ``wait_s`` seconds. None means not until it is woken.
 
-        ``failed`` means that the scheduler could not start all due jobs in this check. Jobs are then allowed to start a
-        little later in the next check.
+        Pass ``failed=True`` if some due jobs could not be started. Their misfire grace time is then extended, so that
+        APScheduler does not skip them next time.
         """
         self._delay_s = RETRY_S if failed else 0.0
         if not failed:
-            # Jobs that became due while there was no leader were given `_gap_s` extra seconds to start. All of them
-            # have now been started, so end that allowance.
+            # After a failover, APScheduler may start overdue jobs an extra `_gap_s` seconds late instead of skipping
+            # them. It has now caught up, so end that allowance.
             self._gap_s = 0.0
-        # `_find_new_jobs` wakes the scheduler early if any job is due before `_next_check_at`. The job
-        # that the scheduler is already waiting for is due in `wait_s` seconds. Subtract 0.1 s, so that it
-        # does not count as earlier.
+        # Any job that is due before `_next_check_at` triggers an early wake-up of the scheduler. The 0.1 s margin keeps
+        # the job that is due in exactly `wait_s` seconds from triggering one.
         self._next_check_at = float("inf") if wait_s is None else wall() + wait_s - 0.1
 
     def note_run(self, job: Any, run_time: datetime) -> None:
-        """Record that ``job``, a job from an in-memory job store, ran at ``run_time``. The time is later saved, so that
-        the scheduler that is elected leader next knows when the job last ran.
+        """Record that the in-memory APScheduler job ``job`` ran at ``run_time``. A background thread saves this time on
+        the server, for whichever process takes over the schedule.
         """
         self._last_runs.note(job.id, run_time.timestamp())
         self._is_stored = False
         self._news.set()
 
     def allowed_delay_s(self, run_time: datetime, private: bool) -> float:
-        """Return how many seconds to add to a job's ``misfire_grace_time`` for the run that was due at ``run_time``.
+        """Return how many seconds to add to an APScheduler job's ``misfire_grace_time``, for
+        the run due at ``run_time``.
 
-        APScheduler skips a run that starts too late. The extra time prevents that if the leading scheduler has just
-        changed, or learned of the job late.
-
-        ``private`` is true for a job in an in-memory job store. Such a run may have become due before this process
-        started, during a failover of unknown length. So if it was due before this scheduler was elected, it gets at
-        least twice the TTL of the leader's lock.
+        The extra time keeps APScheduler from skipping a run that was delayed, for example by a failover. ``private`` is
+        True if the job is in an in-memory job store.
         """
         if run_time.timestamp() >= self._leads_since:
             return self._delay_s
         return max(self._delay_s, self._private_gap_s if private else self._gap_s)
 
     def continue_schedule(self, job: Any) -> None:
-        """Set a job's next run time from its last run under an earlier leader, so that its schedule
-        continues after a failover.
+        """Reschedule the APScheduler ``job`` after a failover. Its next run time is computed from when
+        another process last ran it.
         """
         last = self._last_runs.take(job.id)
         if last is None or job.next_run_time is None:  # APScheduler sets no next run time for a paused job
@@ -179,9 +177,8 @@ class SchedulerCandidate:
         if due is not None:
             job.modify(next_run_time=due)
         elif job.next_run_time <= now:
-            # This job is due here, but an earlier leader has already done its final run. Remove the job, so
-            # that it does not run twice. If it were due in the future, it would count as a new job that
-            # reuses the id, and would stay.
+            # The job is due, but another process has already done its final run. Remove it, so that it does not run
+            # twice. A job with a future run time is kept: it counts as a new job with a reused id.
             log.info(
                 "removing the job %s from this scheduler, because its final run has already happened on "
                 "another machine",
@@ -248,9 +245,9 @@ class SchedulerCandidate:
         ttl_s = leadership.remaining_s
         now = monotonic()
         self._gap_s = min(now - self._waits_since, now - self._busy_at + ttl_s)
-        # `_gap_s` is the time without a leader, but only since this process started. An in-memory job continues from
-        # its last run under the previous leader, so it may have become due even earlier. To cover that failover, raise
-        # the allowed delay for such jobs to two lease TTLs if it is lower.
+        # APScheduler skips jobs that start too late, so extend their grace time by the length of the
+        # failover. That length is unknown if the failover began before this process started. For in-memory
+        # jobs, assume at least two lease TTLs.
         self._private_gap_s = max(self._gap_s, 2 * ttl_s)
         self._leads_since = wall()
         self._is_stored = False
@@ -272,10 +269,10 @@ class SchedulerCandidate:
         self._finish_jobs(leadership, cell)
 
     def _finish_jobs(self, leadership: Leadership, cell: OpenCell) -> None:
-        """Stop starting scheduled jobs, and save the times of their latest runs for the next leader.
+        """Wind down as the leading APScheduler scheduler: start no more jobs, and save when each job last ran.
 
-        The times are saved in ``cell``, a record on the server. If this scheduler was asked to hand over its
-        leadership, also wait until its running jobs have ended.
+        ``cell`` is the record on the server that holds those times. If another scheduler has asked to take over, also
+        wait for the running jobs to end.
         """
         # APScheduler holds `_jobstores_lock` while it starts due jobs and saves them. Take the lock, so that any such
         # work is finished before this scheduler stops acting as the leader.
@@ -302,20 +299,20 @@ class SchedulerCandidate:
             self._wait(left_s)
 
     def _store_last_runs(self, cell: OpenCell) -> None:
-        """Save the time of each in-memory job's latest run, so that the next leader can continue the schedule.
+        """Save when each in-memory APScheduler job last ran, for use after a failover.
 
-        ``cell`` is the record on the server that holds these times. If the write fails while this scheduler is still
-        the leader, log a warning and arrange for a later retry.
+        The times are written to ``cell``, a record on the server. If the server has trouble, log a warning and
+        leave the write for later.
         """
-        # Set `_is_stored` before saving the jobs' last run times, not afterwards. A job that runs during the save
-        # resets it to False, which triggers another save.
+        # Set the "all run times are saved" flag first, and save afterwards. If a scheduled job runs during the save, it
+        # clears the flag and so triggers another save.
         self._is_stored = True
         record = b"{}"
         if self._stores(private=True):
             present = {job.id for job in self._private_jobs()}
             if self._scheduler.state != base.STATE_STOPPED:
-                # A scheduler that has been shut down has lost its in-memory jobs. In that case, `_present` keeps the
-                # job ids from before the shutdown.
+                # APScheduler forgets its in-memory jobs at shutdown, but their last run times must still be saved. So
+                # update this copy of their ids only while it has not been shut down.
                 self._present = present
             record = self._last_runs.dump(self._present, self._client.capabilities.max_value_bytes)
         try:
@@ -360,8 +357,8 @@ class SchedulerCandidate:
         self._look_s = max(LOOK_S, (monotonic() - began) / MAX_POLL_FRACTION)
 
     def _wait(self, timeout_s: float | None = None) -> None:
-        """Block until a job has run, the scheduler's state or its job stores have changed, or
-        ``timeout_s`` seconds have passed.
+        """Sleep until another thread reports a change, or for at most ``timeout_s`` seconds. For example, APScheduler
+        may have run a job or been paused.
         """
         self._news.wait(timeout_s)
         self._news.clear()

@@ -14,11 +14,11 @@ from .modules import is_private
 
 
 class JobStores(dict[str, Any]):
-    """A replacement for APScheduler's dict of job stores. It wraps the stores so that, before each due job starts, the
-    scheduler checks that it is still allowed to run jobs.
+    """A replacement for APScheduler's dict of job stores. It keeps a scheduler from starting more jobs once it is no
+    longer the elected leader.
 
-    ``may_run()`` makes that check. ``is_processing()`` returns whether the calling thread is starting due jobs; the
-    stores are wrapped only then.
+    ``may_run()`` is asked before each due job starts. ``is_processing()`` returns whether the calling thread is
+    starting due jobs. At other times, this is an ordinary dict.
     """
 
     def __init__(self, stores: dict[str, Any], is_processing: Callable[[], bool], may_run: Callable[[], bool]) -> None:

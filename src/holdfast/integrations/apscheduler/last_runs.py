@@ -31,36 +31,35 @@ class LastRuns:
         """
 
     def note(self, job_id: str, at: float) -> None:
-        """Record that this process ran the APScheduler job ``job_id``, which was due at the Unix time
-        ``at``. Any thread may call this.
+        """Set the last run time of the APScheduler job ``job_id``, after this process has run it. ``at`` is the Unix
+        time at which the run was due. Any thread may call this.
         """
         if not RANDOM_ID.fullmatch(job_id):
             self._all[job_id] = at
         self._elsewhere.pop(job_id, None)
 
     def load(self, stored: bytes | None) -> None:
-        """Load the times at which scheduled jobs last ran from ``stored``, the JSON that the previous leader saved. If
-        a job's time is already known, keep the later of the two.
+        """Load the last run times of APScheduler jobs from ``stored``, the JSON that was saved before a failover. If a
+        job already has a later time here, keep that one.
         """
         for job_id, at in json.loads(stored or b"{}").items():
-            # Use the loaded time only if it is later than the one already known. This process may have run the job more
-            # recently without managing to save the time.
+            # Never move a job's last run time backwards. This process may have run the job again and
+            # then failed to save the time.
             if at > self._all.get(job_id, 0.0):
                 self._all[job_id] = self._elsewhere[job_id] = at
 
     def take(self, job_id: str) -> float | None:
-        """Return the Unix time at which another process last ran the job ``job_id``, or None if no new run is known.
-
-        The caller computes the job's next run from that time. A second call returns None, until a
-        later run has been loaded.
+        """Remove and return the Unix time at which another process last ran the APScheduler job ``job_id``. Return None
+        if no such time is stored, as on a second call.
         """
         return self._elsewhere.pop(job_id, None)
 
     def dump(self, present: Collection[str], max_bytes: int) -> bytes:
-        """Serialize the jobs' last run times as JSON, for the scheduler that becomes leader next.
+        """Encode the last run time of each APScheduler job as JSON, for use after a failover.
 
-        ``present`` contains the ids of the jobs in this process's memory. If the result would exceed ``max_bytes``, the
-        jobs that ran longest ago are left out, and the next leader starts their schedules afresh.
+        ``present`` has the ids of the jobs that this scheduler still has. Of all other jobs, only the most
+        recently run are kept. If the JSON would exceed ``max_bytes``, the oldest times are left out, and those
+        jobs start their schedules afresh.
         """
         absent = [job_id for job_id in self._all.copy() if job_id not in present]
         if len(absent) > KEPT:

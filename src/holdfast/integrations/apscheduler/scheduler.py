@@ -71,9 +71,8 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
 
     def remove_job(self, job_id: str, jobstore: str | None = None) -> None:
         if jobstore is not None and self._is_processing() and self.state == base.STATE_STOPPED:
-            # The job has just had its final run, but the scheduler has been stopped meanwhile. A stopped
-            # APScheduler does not remove jobs from job stores, so do that here. Otherwise the next scheduler to be
-            # elected would find the job.
+            # Once stopped, APScheduler no longer removes finished jobs from their job store. Remove this one directly,
+            # or another scheduler that shares the store would find it there.
             self._jobstores[jobstore].remove_job(job_id)
         else:
             super().remove_job(job_id, jobstore)
@@ -87,9 +86,10 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         return self._candidate is not None and self._candidate.leads and self.state != base.STATE_STOPPED
 
     def _process_jobs(self) -> float | None:
-        """Run due jobs if this scheduler leads, and return the seconds until the next job.
+        """Start the due jobs if this scheduler has won the leader election. Return the seconds
+        until the next job is due.
 
-        If this returns None, APScheduler calls it again only when the scheduler is woken.
+        None tells APScheduler to sleep until it is woken.
         """
         candidate = self._candidate
         if candidate is None or not self._may_run():
@@ -143,12 +143,12 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         super()._real_add_job(job, jobstore_alias, replace_existing)
 
     def _keep_next_run_time(self, job: Any, jobstore: Any) -> None:
-        """Keep the saved next run time of a job that this process adds again at start-up.
+        """Copy the next run time that is saved in the shared ``jobstore`` to ``job``, which this process
+        is adding again at start-up.
 
-        Each process typically adds the same ``job`` to the shared ``jobstore``, replacing the saved one. APScheduler
-        would compute a new next run time each time, and so postpone the job for all schedulers.
+        Without this, every process that starts would reset the job's timer, and so delay the job.
 
-        The saved time is kept only if the trigger is unchanged and another scheduler is the leader.
+        Do nothing if the job's trigger has changed, or if no other scheduler is running the jobs.
         """
         if jobstore is None or is_private(jobstore):
             return

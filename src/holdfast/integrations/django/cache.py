@@ -47,8 +47,8 @@ If the cache's ``OPTIONS`` set any of them, these defaults apply to the rest. Ot
 weaker settings of `ShardedStore.cache`.
 """
 
-# Django creates a separate cache object for each thread. This dict lets them share one `ShardedStore`. It is keyed by
-# (cache settings, process id). The process id is 0 unless the cache is in memory.
+# Django creates one cache object per thread. Through this dict, objects with the same settings share a `ShardedStore`.
+# The key's second part is the process id for an in-memory cache, which is private to a process, and otherwise 0.
 _stores: dict[tuple[str, int], ShardedStore] = {}
 
 

@@ -22,10 +22,10 @@ SHARED_MEMORY = Path("/dev/shm")
 
 
 def url_of(location: str) -> str:
-    """Translate a ``memory://`` cache location into the URL of the SQLite file that backs it. Other
-    URLs are returned unchanged.
+    """Return the backend URL for a Django cache ``location``.
 
-    A location maps to the same file throughout one process, but to a different file in a forked child.
+    ``memory://``, which is meant for tests, is implemented as a temporary SQLite file. Each process gets its own, even
+    after a fork. Other URLs are returned unchanged.
     """
     if not location.startswith(SCHEME):
         return location

@@ -81,9 +81,8 @@ class LockUntilCommit(Lock):
         for connection in connections:
             end = _TransactionEnd(hold)
             connection.on_commit(end)
-            # `_Commit.of` adds one more `on_commit` callback, which releases the locks before the other callbacks run.
-            # Skip that inside a Django `TestCase`. Nothing is really committed there, and an extra callback would break
-            # tests that count callbacks.
+            # Have the lock released first at commit, before Django's other `on_commit` callbacks run. That takes an
+            # extra callback. Django's `TestCase` does not get one: it never commits, and tests may count the callbacks.
             if not any(map(_is_of_test_case, connection.atomic_blocks)):
                 _Commit.of(connection).ends.add(end)
 
@@ -100,9 +99,10 @@ class LockUntilCommit(Lock):
         super().__exit__(kind, error, trace)
 
     def release_late(self) -> None:
-        """Release a lock that was kept past its ``with`` block, until the end of the enclosing database transaction.
+        """Release this lock now that the database transaction has ended. The release was put off when the
+        lock's ``with`` block exited.
 
-        Log a warning if the lock may have been lost in the meantime.
+        Log a warning if the lock may have been lost in between.
         """
         try:
             super().__exit__(None, None, None)
@@ -131,10 +131,9 @@ def _is_of_test_case(atomic_block: object) -> bool:
 
 
 class _Hold:
-    """One acquisition of a lock whose release is postponed until the enclosing database transactions have ended.
+    """A countdown that keeps a lock held until ``count`` open Django transactions have ended.
 
-    ``count`` is the number of these transactions, one per database connection. ``lock`` is None once
-    the lock has been released.
+    The attribute ``lock`` becomes None if the lock is released without waiting for them.
     """
 
     def __init__(self, lock: LockUntilCommit, count: int) -> None:
@@ -143,9 +142,10 @@ class _Hold:
         self._count = count
 
     def end(self) -> None:
-        """Record that one of the database transactions that this lock is waiting for has ended.
+        """Count one database transaction as ended.
 
-        The lock is released once all of them have ended and the code has left the lock's ``with`` block.
+        The lock stays held during these transactions, so that its next holder sees their changes. After the last one,
+        release it, unless its ``with`` block is still running.
         """
         self._count -= 1
         if not self._count and not self.in_block and self.lock is not None:
@@ -199,10 +199,9 @@ class _Commit:
 
 
 def _hold_of(lock: Lock) -> _Hold | None:
-    """Return the `_Hold` of the innermost active ``with`` block on ``lock``.
+    """Return the object that keeps ``lock`` held until the open Django transactions end, or None.
 
-    A `_Hold` postpones the lock's release until the open Django transactions have ended. Return None
-    if no active block has one.
+    Each running ``with`` block on the lock can have such an object. Return the innermost one.
     """
     for connection in _in_transaction():
         for _, function, *_ in reversed(connection.run_on_commit):

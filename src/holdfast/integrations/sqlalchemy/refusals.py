@@ -26,9 +26,10 @@ This module refuses ORM statements that change `Fenced` rows, unless they have t
 
 
 def _refuse(what: str, mapper: Mapper[Any]) -> None:
-    """Raise `Misuse` if the class that ``mapper`` maps, or any of its mapped subclasses, uses the `Fenced` mixin.
+    """Raise `Misuse` if a SQLAlchemy model, or a subclass of it, is protected by fencing tokens.
 
-    ``what`` names the operation that would change its rows without checking their fencing tokens.
+    ``mapper`` is the model's mapper. ``what`` names the forbidden operation for the error message,
+    such as "bulk_save_objects()".
     """
     if any(issubclass(one.class_, Fenced) for one in mapper.self_and_descendants):
         name = mapper.class_.__name__
@@ -78,11 +79,11 @@ def _replaces_rows(statement: Any) -> bool:
 
 
 def _guard(name: str, changed: Callable[[Any], Iterable[Mapper[Any]]]) -> None:
-    """Patch the bulk method ``name`` of SQLAlchemy's `Session`, so that it raises `Misuse` instead of changing rows
-    that are protected by fencing tokens (`Fenced`).
+    """Patch the SQLAlchemy `Session` method ``name``, such as "bulk_save_objects", to raise `Misuse` for models that
+    are protected by fencing tokens.
 
-    A patch is needed because SQLAlchemy has no event hook for these methods. ``changed`` is a function. It gets the
-    bulk method's first argument, and returns the mappers whose rows the call would change.
+    Such methods skip the token check, and have no event hook. ``changed(first_argument)`` must return the mappers of
+    the models that a call would write.
     """
     method: Callable[..., Any] = getattr(Session, name)
 

@@ -68,11 +68,10 @@ def _check_update(mapper: Mapper[Any], connection: Connection, row: Fenced) -> N
 
 @event.listens_for(Fenced, "before_insert", propagate=True)
 def _check_replacement(mapper: Mapper[Any], connection: Connection, row: Fenced) -> None:
-    """Check the fencing token when the new object ``row`` replaces one with the same primary key that is
-    deleted in the same flush.
+    """Refuse to replace a database row that a newer lock holder has written, according to its fencing token.
 
-    SQLAlchemy merges the deletion and the insertion into one UPDATE, and calls neither
-    ``before_update`` nor ``before_delete``.
+    This covers a flush that deletes an object and adds ``row`` with the same primary key. SQLAlchemy turns that into
+    one UPDATE, and skips the events that normally check the token.
     """
     session, key = object_session(row), mapper.identity_key_from_instance(row)
     old = None if session is None else session.identity_map.get(key)
@@ -135,11 +134,10 @@ def latest(query: Select[Any]) -> Select[Any]:
 
 @event.listens_for(Session, "before_flush")
 def _include_children(session: Session, *_: object) -> None:
-    """Before a flush, make sure that fencing tokens are also checked for child rows that are changed only through a
-    relationship of their parent.
+    """Mark child objects as modified before a SQLAlchemy flush, so that their fencing tokens get checked.
 
-    SQLAlchemy may set such a child's foreign key in a separate UPDATE, without calling the ``before_update`` hook that
-    checks the token. Marking the child as modified makes it call the hook.
+    When a parent gains or loses a child, SQLAlchemy may update the child's foreign key without firing
+    ``before_update``. That event is where tokens are checked.
     """
     for parent in (*session.dirty, *session.deleted):
         state = cast("InstanceState[Any]", sqlalchemy.inspect(parent))
@@ -152,10 +150,10 @@ def _include_children(session: Session, *_: object) -> None:
 
 @functools.lru_cache(maxsize=1024)
 def _post_update_relationships(mapper: Mapper[Any]) -> list[str]:
-    """Return the names of the mapper's one-to-many relationships that have SQLAlchemy's ``post_update`` option.
+    """Return the names of a model's relationships through which SQLAlchemy could change rows without a
+    check of their fencing tokens.
 
-    Only relationships to rows with a fencing token (`Fenced` classes) are included. SQLAlchemy changes those rows
-    in a separate, later UPDATE.
+    These are one-to-many relationships with ``post_update=True``, whose target model uses the `Fenced` mixin.
     """
     return [
         one.key

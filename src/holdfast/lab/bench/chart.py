@@ -108,7 +108,9 @@ class _Panel:
         self.ticks = [0.0, 0.25, 0.5, 0.75, 1.0] if measure.linear else decades(map(measure.value, rows))
 
     def draw(self, strategies: Sequence[str]) -> None:
-        """Draw the axes of this panel, and a line for each way of waiting for a lock."""
+        """Draw one panel of a lock benchmark's chart. Each waiting strategy gets a line that plots a measured value
+        against the number of waiters.
+        """
         canvas, measure = self.canvas, self.measure
         canvas.text(self.left, self.top - 27, measure.title, "name")
         canvas.text(self.left, self.top - 12, measure.better, "small soft")
@@ -153,8 +155,10 @@ class _Panel:
 
 
 def decades(values: Iterable[float]) -> list[float]:
-    """Return the powers of ten at which a logarithmic axis for these values has ticks."""
-    # If a value is 0, the first tick is 0.
+    """Return the ticks of a logarithmic axis for ``values``, as powers of ten.
+
+    If the values include 0, an extra tick for 0 comes first.
+    """
     found = sorted(values)
     above = [value for value in found if value > 0]
     least, most = (above[0], above[-1]) if above else (1.0, 1.0)

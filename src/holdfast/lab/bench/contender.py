@@ -76,9 +76,9 @@ class _CountedLink:
 class HoldfastContender:
     """A wrapper around a holdfast lock for use in benchmarks. It is a context manager, and counts the
     requests that the lock sends.
-    """
 
-    # `strategy` is how the lock waits, and `options` are its other options.
+    ``strategy`` and ``options`` are passed on to `Client.lock`.
+    """
 
     def __init__(self, url: str, namespace: str, name: str, strategy: Strategy, **options: Any) -> None:
         self._engine = Counted(resolve(url, namespace, "machine"))

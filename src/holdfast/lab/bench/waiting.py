@@ -85,10 +85,10 @@ def median(rounds: Sequence[WaitingRow]) -> WaitingRow:
 
 
 def row(crew: ContenderCrew, strategy: str, waiters: int, seconds: float, inside_s: float) -> WaitingRow:
-    """Benchmark one ``strategy`` for waiting for a lock, with ``waiters`` waiting processes from ``crew``, and
-    return the row of results.
+    """Benchmark a lock on which ``waiters`` processes wait using ``strategy``, and return the measurements.
 
-    The processes compete for ``seconds``, and each holds the lock for ``inside_s`` seconds at a time.
+    ``crew`` controls the processes. They compete for ``seconds``, and each holds the lock for
+    ``inside_s`` seconds at a time.
     """
     crew.contest(WARM_S, inside_s)
     contest = crew.contest(seconds, inside_s)

@@ -35,9 +35,9 @@ def main(paths: Sequence[str]) -> int:
 
 
 def describe(verdict: Verdict, origin: float) -> list[str]:
-    """Format a checker's ``verdict`` as lines of text: a summary, then the violations with the events that prove them.
+    """Format the result of a correctness check on a test's event log as lines of text.
 
-    Event times are shown in seconds after ``origin``.
+    A summary comes first, then the violations with the events that prove them. Times are in seconds after ``origin``.
     """
     lines = [str(verdict) if verdict.checked or not verdict.ok else f"{verdict.name}: nothing to check"]
     for violation in verdict.violations[:SHOWN]:

@@ -69,19 +69,19 @@ class _Queues:
             line.setdefault(queued["id"], _Waiter(queued, 1 if weight is None else weight, self.asked))
 
     def forget(self, of: Event) -> _Waiter | None:
-        """Stop tracking a lock request, because it was granted or abandoned.
+        """Stop tracking a lock request that was granted or abandoned. Return its `_Waiter`, or
+        None if it was not queued.
 
-        The parameter named ``of`` is any event about that request in the test's history. Return the request's `_Waiter`
-        object, or None if it was not waiting in the queue.
+        ``of`` is a logged event that identifies the request.
         """
         self.asks.pop(of["id"], None)
         return self.waiting.get(of["key"], {}).pop(of["id"], None)
 
     def note_overtaking(self, began: Holding, holding: list[Holding], most: int) -> None:
-        """Mark each waiting lock request as overtaken if it is now blocked by holders that asked for the lock after it.
+        """Find the waiting lock requests that later requests have overtaken and now block, and mark them.
 
-        Call this when a process acquires a lock. The argument ``began`` describes that acquisition. ``holding`` lists
-        all current holders. ``most`` is the lock's capacity: 1 for a plain lock, more for a semaphore.
+        Call this for each new acquisition ``began``. ``holding`` lists the lock's current holders, and
+        ``most`` is its number of permits.
         """
         number = self.number.get(began.id, 0)
         for waiter in self.waiting.get(began.key, {}).values():

@@ -12,11 +12,10 @@ Name = str | int
 
 
 def capacities(start: Event) -> Mapping[Name, int] | int:
-    """Return how many processes may hold each lock of a test at the same time.
+    """Return how many processes may hold each lock of a test at once: one number for all locks, or a mapping by name.
 
-    ``start`` is the first event that the test recorded, which contains the test's settings.
+    ``start`` is the first event in the test's log, and contains the test's settings.
     """
-    # The result is either a single number that applies to every lock, or a mapping from lock names to numbers.
     return start.get("capacity") or 1
 
 
@@ -33,7 +32,9 @@ def capacity(of: Mapping[Name, int] | int, key: Name) -> int:
 
 @dataclass(eq=False, slots=True)
 class Holding:
-    """The time during which a process believes that it holds a lock."""
+    """One acquisition of a lock by a process, as recorded in a test's event log. It lasts for as long as the process
+    believes that it holds the lock.
+    """
 
     own: Event
     id: Name
@@ -44,7 +45,7 @@ class Holding:
 
 
 class Holders:
-    """Tracks which process holds which lock while recorded events are read."""
+    """Replays a test's event log, and tracks which process holds which lock."""
 
     # A process counts as holding a lock from its recorded `own` event until its `lost` or `left`
     # event, or until it is killed.
@@ -59,9 +60,10 @@ class Holders:
         self._dying_until: dict[str, float] = {}
 
     def follow(self, event: Event) -> tuple[Holding | None, list[Holding]]:
-        """Update which process holds which lock, according to the next event in a test's recorded history."""
-        # The result is a pair: the `Holding` (one period of holding a lock) that this event begins, or None, and a
-        # list of those that it ends.
+        """Update which process holds which lock, according to the next ``event`` in a test's log.
+
+        Return a pair: the new holder or None, and a list of the holders that have just lost or released their locks.
+        """
         what = event["what"]
         if what == "own":
             return self._begin(event), []
@@ -85,8 +87,8 @@ class Holders:
         id, who, weight = own["id"], own["who"], own.get("weight")
         asked = self._weights.pop(id, 1)
         if id in self._over:
-            # The lease ended before the process even learned that it had the lock. So the
-            # process never counts as a holder.
+            # The test's event log has already reported this lease as lost, before reporting it as acquired. The process
+            # never got to use the lock, so ignore the acquisition.
             self._over.discard(id)
             return None
         if own["at"] <= self._dying_until.get(who, -1.0) or id in self._by_id:
@@ -104,13 +106,11 @@ class Holders:
         return holding
 
     def at(self, key: Name) -> list[Holding]:
-        """Return the current holders of the lock ``key``, according to the events processed so far."""
+        """Return who holds the lock ``key`` at the current point in the replay of a test's event log."""
         return list(self.by_key.get(key, {}).values())
 
     def all(self) -> list[Holding]:
-        """Return a `Holding` for each lock acquisition that is still in effect at this point of
-        the test's recorded history.
-        """
+        """Return the holders of all locks at the current point in the replay of a test's event log."""
         return list(self._by_id.values())
 
 

@@ -95,8 +95,8 @@ def by_key(events: Iterable[Event]) -> dict[Name, list[HistoryOperation]]:
 
 
 def _contradiction(model: Model, key: Name, stuck: Stuck) -> str:
-    """Return a message that describes the linearizability violation ``stuck``: which operation on ``key`` had an
-    impossible result, and which states the value could have been in before it.
+    """Return the error message for a linearizability violation on ``key``. It names the operation whose result was
+    impossible, and lists the key's possible states before that operation.
     """
     operation = stuck.operation
     states = "; or ".join(map(model.describe, stuck.states[:SHOWN_STATES]))

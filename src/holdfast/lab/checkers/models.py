@@ -24,11 +24,10 @@ DONE, REFUSED, UNKNOWN = "done", "refused", "unknown"
 class HistoryOperation:
     """One read or write in a test's recorded history, with the events at which it was called and at which it ended."""
 
-    # `outcome` is one of `DONE`, `REFUSED` and `UNKNOWN`. `UNKNOWN` means that the operation may or
-    # may not have taken effect.
-
     call: Event
     end: Event | None
+    # `DONE` if this read or write succeeded, `REFUSED` if the server rejected it, or `UNKNOWN` if it may or may not
+    # have taken effect.
     outcome: str
     op: str
     value: Hashable
@@ -50,16 +49,11 @@ class HistoryOperation:
 
 
 class ModelFence(NamedTuple):
-    """The linearizability checker's model of a fence. A fence identifies the one lock holder that may
-    currently write a stored value.
+    """Identifies, in a linearizability check, the lock holder that has write access to a stored value."""
 
-    ``token`` is the holder's fencing token, and ``claim`` is the id of its lock request.
-    """
-
-    token: int
-    claim: str
-    # A lock holder must "open" a stored value before writing it, and may do so several times during one lease. This
-    # field numbers those openings from 1. Only the newest one allows writes.
+    token: int  # the lock holder's fencing token
+    claim: str  # the id of the holder's lock request
+    # Counts the lock holder's requests for write access during this lease, from 1. Each replaces the one before.
     opening: int
 
 
@@ -72,23 +66,27 @@ class Model(Protocol):
     recorded results against it.
     """
 
-    # `ops` has the names of the operations that this model can check.
+    # The names of the operations, such as "read", that this model supports in a linearizability check.
 
     ops: frozenset[str]
 
     def initial(self) -> State:
-        """Return the model's state for a stored value on which no operation has been performed yet."""
+        """Return the state that a stored value has before any operation. The linearizability
+        check starts from this state.
+        """
         ...
 
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
-        """Set up this model of a stored value for checking the linearizability of the recorded ``operations``.
+        """Inspect all recorded ``operations`` before their linearizability is checked. Call
+        this before any other method.
 
-        For example, a model may note that the value is only ever incremented. Call this before any other method.
+        For example, an implementation can detect that the value only ever increases, and use
+        that to speed up the check.
         """
         ...
 
     def silent(self, operation: HistoryOperation) -> bool:
-        """Return whether ``operation`` is read-only, that is, it can never change the state of the stored value."""
+        """Return whether ``operation`` is read-only, for the purposes of a linearizability check."""
         ...
 
     def step(self, state: State, operation: HistoryOperation) -> State | None:
@@ -102,13 +100,15 @@ class Model(Protocol):
 
         For example, a counter that only rises can never be read as 3 once it has reached 5. The linearizability checker
         uses this to cut its search short.
+
+        If in doubt, return False. That only slows the check, whereas a wrong True can falsify its result.
         """
-        # If in doubt, return False, which means "the operation may still be possible". That only makes the
-        # linearizability check slower, whereas a wrong True can make its verdict wrong.
         ...
 
     def describe(self, state: State) -> str:
-        """Return a human-readable description of a ``state`` of this model, such as the value that a register holds."""
+        """Return a stored value's ``state`` as text, such as "value 3", for the report of a
+        linearizability violation.
+        """
         ...
 
 
@@ -191,8 +191,8 @@ class CellModel:
     lock's latest holder may write it.
     """
 
-    # The model knows four operations. "open" makes a lock holder the only permitted writer, until the next "open".
-    # "put" writes the value, and "read" reads it. "drop" erases it, as when the servers lose their data.
+    # The linearizability check knows these operations on a lock-protected value. A lock holder calls "open" to become
+    # the only writer, and "put" to write. "drop" stands for the servers losing their data.
 
     ops = frozenset({"open", "put", "read", "drop"})
 
@@ -206,8 +206,8 @@ class CellModel:
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
         self.drops = any(operation.op == "drop" for operation in operations)
         self.bump = int(any(operation.version is not None for operation in operations))
-        # A lock holder must call "open" before it writes the value. That gives it a permission to write, a
-        # `ModelFence`. Each later operation records the id of its "open" call, so keep the permissions by that id.
+        # A client gets write access to the stored value by calling "open". Each of its later writes names that call by
+        # id. This maps the id to the access that was granted.
         fences: dict[Any, ModelFence] = {}
         numbers: dict[tuple[int, str], int] = {}
         for operation in operations:
@@ -272,10 +272,9 @@ class CellModel:
 
 
 def _below(one: ModelFence, other: ModelFence) -> bool:
-    """Return whether ``one`` is older than ``other``. Both are permissions to write a value that a lock protects.
+    """Return whether the write access ``one`` to a stored value is older than the write access ``other``.
 
-    The permission with the lower fencing token is older. A lock holder can also get several permissions during one
-    lease, all with the same token. Of those, the one that it got first is older.
+    The lower fencing token is older. If both belong to the same lease, the one requested first is older.
     """
     return one.token < other.token or (one[:2] == other[:2] and one.opening < other.opening)
 

@@ -85,7 +85,7 @@ def search(model: Model, operations: Sequence[HistoryOperation], most_steps: int
 
 
 def _moments(operations: Sequence[HistoryOperation]) -> list[tuple[HistoryOperation, bool]]:
-    """Return the start (call) and the end (reply) of each recorded operation as separate items, sorted by time."""
+    """Return the calls and replies of ``operations`` as one list sorted by time, for a linearizability check."""
     # Each item is a pair (operation, is_reply), where False marks the start of the call and True its reply. If times
     # are equal, calls sort first, so that the operations count as concurrent.
     moments = [(one.call["at"], False, number, one) for number, one in enumerate(operations)]
@@ -109,26 +109,26 @@ class _Search:
     def __init__(self, model: Model, most_steps: int) -> None:
         self.model = model
         self.left = most_steps
-        # These are the candidate explanations for the events read so far. Each is a pair: the state of the stored
-        # value, and a bit mask of the pending operations that have already taken effect.
+        # The linearizability check tracks every situation that is still possible. Each is a pair: the stored value's
+        # state, and a bit mask of the pending operations that have already taken effect.
         self.configurations: set[Configuration] = {(model.initial(), 0)}
-        # These are the pending operations that leave the value unchanged, such as reads. They are stored by id. Each id
-        # is a power of two, for use in bit masks.
+        # The pending read-only operations in the history that is being checked for linearizability. Each is keyed by
+        # its id, a unique power of two.
         self.silent: dict[int, HistoryOperation] = {}
-        # These are the pending operations that may change the value, such as writes. The dict key is the operation's
-        # id, a single bit (1, 2, 4, ...).
+        # The pending writes in the history that is being checked for linearizability. Each is keyed by its
+        # id, a unique power of two.
         self.active: dict[int, HistoryOperation] = {}
-        # This groups the ids of pending operations that are interchangeable, such as two increments. The dict key is
-        # the effect that they share. Each id is a power of two, for use in bit masks.
+        # Pending writes with the same effect, such as two increments, are interchangeable in a linearizability check.
+        # This maps each effect to the ids of those writes.
         self.alike: dict[Hashable, list[int]] = {}
-        # Maps a pending operation's id to its effect, such as "increment". Operations with the same effect are
-        # interchangeable, and `alike` lists them under that effect.
+        # Maps the id of each pending write in the linearizability check to what the write does, such as "increment".
         self.likes: dict[int, Hashable] = {}
         self.bits: dict[HistoryOperation, int] = {}
-        self.maybe = 0  # Bit mask of the operations whose outcome is unknown.
-        # A client may retry after a lost reply. So a refused operation may have had an earlier attempt
-        # that succeeded. The search adds that attempt as an extra operation. This maps the refused
-        # operation's id to the extra one's id.
+        # A bit mask of the pending operations that may never take effect, for example because the client got no reply.
+        # The linearizability check must allow for both cases.
+        self.maybe = 0
+        # A write that the server refused may be the retry of an attempt that succeeded unnoticed. The linearizability
+        # check allows for such a first attempt. This maps the refused write's id to that attempt's id.
         self.first_attempts: dict[int, int] = {}
         self.answered: list[HistoryOperation] = []
         self._used = 0
@@ -157,10 +157,10 @@ class _Search:
         self.alike.setdefault(like, []).append(bit)
 
     def answer(self, operation: HistoryOperation) -> Stuck | None:
-        """Tell the linearizability checker that ``operation`` has returned its answer.
+        """Advance the linearizability check past the reply to ``operation``.
 
-        The checker discards every candidate order of operations that contradicts the answer. If no candidate is left,
-        return a description of the violation. Return None if all is well so far.
+        Return a description of the violation if no order of the operations so far can explain the
+        reply. Otherwise return None.
         """
         bit = self.bits[operation]
         kept = self._with(bit, operation)
@@ -287,11 +287,10 @@ def _effect(unknown: HistoryOperation) -> Hashable:
 
 
 def _first_attempt(refused: HistoryOperation) -> HistoryOperation:
-    """Return a copy of a refused operation, but with an unknown outcome. The copy stands for
-    a possible earlier attempt.
+    """Return a hypothetical first attempt at an operation that the server refused, for the linearizability
+    check. Its outcome is unknown.
 
-    For example, a write succeeds but its reply is lost. The client retries, and the server refuses the retry. The test
-    records only the refusal, although the write took effect.
+    For example, a write succeeds but its reply is lost. The client retries, and sees only that the retry is refused.
     """
     return HistoryOperation(
         refused.call, None, UNKNOWN, refused.op, refused.value, None, False, None, None, refused.fence

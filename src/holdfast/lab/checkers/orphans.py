@@ -20,7 +20,7 @@ from .verdict import Verdict
 
 
 def check(events: Iterable[Event]) -> Verdict:
-    """Check that no entry of a dead process is left in the queue of a lock."""
+    """Check a test's recorded ``events`` for entries that dead processes left behind in a lock's queue."""
     verdict = Verdict("orphans")
     holders = Holders()
     asks: dict[Name, Event] = {}

@@ -40,46 +40,42 @@ class _Watch:
         self.longest_s = 0.0
         self.open: dict[tuple[str, Name], Event] = {}
         self.calm: Event | None = None
-        # Maps each lock to the last time at which it was acquired, became free, or a waiter gave up. Only waiting after
-        # that time is added to `vain_s` below. Overlapping waits are thus not counted twice.
+        # The check for stuck locks adds up how long processes wait for each lock. This is the time up to which each
+        # lock's waits are accounted for, so that overlapping waits count only once.
         self.changed: dict[Name, float] = {}
         # Maps each lock to the total number of seconds during which it was free even though a
         # process was waiting for it.
         self.vain_s: dict[Name, float] = {}
 
     def becomes_calm(self, calm: Event) -> None:
-        """Record that all injected faults have ended, and start timing how long lock requests wait. ``calm`` is the
-        event that marks this moment in the test's history.
+        """Start checking that lock requests are answered in time, now that the test has healed all injected faults.
+        ``calm`` is the logged event that says so.
         """
         self.calm = calm
         self.vain_s.clear()
 
     def calm_ends(self, at: float) -> None:
-        """Record that a fault-free ("calm") period of the test is over. ``at`` is the time at which it ended.
+        """End a fault-free period of a fault-injection test at the time ``at``.
 
-        Report a violation for each pending request that has waited more than ``self.bound_s``
-        seconds during this period.
+        Report each request to the lock server that is still unanswered after more than
+        ``self.bound_s`` seconds of this period.
         """
         for one in self.open.values():
             self.answered(one, at)
         self.calm = None
 
     def changes(self, key: Name, at: float) -> None:
-        """Record that the lock ``key`` was acquired or became free at the time ``at``.
-
-        The checker detects a stuck lock by adding up how long processes have waited for it without success. This change
-        shows that the lock works, so that sum starts again from zero.
+        """Note that the lock ``key`` was acquired or became free at the time ``at``. That shows it is not stuck, so
+        reset the timer that detects stuck locks.
         """
         self.changed[key] = at
         self.vain_s.pop(key, None)
 
     def gave_up(self, ask: Event, end: Event) -> None:
-        """Record that a process gave up waiting for a free lock.
+        """Check whether a lock is stuck, after a process in a test failed to get it although nobody held it.
 
-        A working lock is granted quickly when it is free. So report a violation if processes have been asking for too
-        long, and none of them got it.
-
-        ``ask`` and ``end`` are the recorded events at which the process started and stopped waiting.
+        Report a violation once such failed waits add up to more than ``self.bound_s`` seconds. ``ask`` and ``end`` are
+        the logged start and end of this wait.
         """
         if self.calm is None:
             return
@@ -98,13 +94,11 @@ class _Watch:
             )
 
     def answered(self, begin: Event, at: float, *end: Event) -> None:
-        """Check that a request has not waited more than ``self.bound_s`` seconds for its answer, and
-        report a violation if it has.
+        """Report a violation if a request in a fault-injection test waited more than ``self.bound_s`` seconds
+        after all faults were healed.
 
-        The wait runs from the request's event ``begin`` to the time ``at``. Only the time since the test healed
-        its injected faults counts.
-
-        ``*end`` is the event that recorded the answer. Omit it for a request that is still waiting.
+        The wait runs from the logged event ``begin`` to the time ``at``. The logged reply, if there is
+        one, is the last argument.
         """
         if self.calm is None:
             return

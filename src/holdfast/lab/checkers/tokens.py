@@ -29,11 +29,11 @@ def check(events: Iterable[Event]) -> Verdict:
     verdict = Verdict("tokens")
     holders = Holders()
     fits = capacities({})
-    # `newest[lock][weight]` is the acquisition of `lock` that has the highest fencing token so far. There is a separate
-    # entry for each `weight`, the number of permits that an acquisition takes.
+    # For each lock, this keeps the logged acquisition with the highest fencing token so far. A semaphore has one per
+    # number of permits taken, since that number decides which acquisitions exclude each other.
     newest: dict[Name, dict[int, Event]] = {}
-    # A lock request must get a higher fencing token than the lock had issued before the request was made. This maps
-    # each request's id to the event that recorded the token to beat.
+    # Maps each lock request's id to the acquisition with the highest fencing token at the time of the request. The
+    # request must be granted a higher token.
     before: dict[Name, Event] = {}
     seen: dict[tuple[Name, int], Event] = {}
     for event in events:

@@ -48,20 +48,21 @@ class Verdict:
 
     @property
     def ok(self) -> bool:
-        """Whether the check could be completed and found no violation."""
+        """Whether the test passed this correctness check: the check reached a conclusion and found no violation."""
         return not self.counts and not self.undecided
 
     def add(self, kind: str, text: str, *events: Event) -> None:
-        """Record a violation that a checker has found.
+        """Record that a test violated a guarantee, such as mutual exclusion.
 
-        ``kind`` is its type, and ``text`` describes it. Any further arguments are the recorded events that prove it.
+        ``kind`` classifies the violation, and ``text`` describes it. Any further arguments are the
+        logged events that prove it.
         """
         self.counts[kind] += 1
         if len(self.violations) < SHOWN:
             self.violations.append(Violation(text, events, kind))
 
     def as_json(self) -> dict[str, Any]:
-        """Return the result of the check as a dictionary, to be stored as JSON."""
+        """Return the result of this correctness check on a test's event log as a JSON-serializable dictionary."""
         return {
             "checker": self.name,
             "ok": self.ok,

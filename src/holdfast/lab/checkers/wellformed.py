@@ -17,10 +17,10 @@ from .verdict import Verdict
 
 
 def check(events: Iterable[Event]) -> Verdict:
-    """Check that a test's recorded ``events`` are well-formed, and return a `Verdict` that lists any violations.
+    """Check that a test's event log is well-formed, and return a `Verdict` that lists any problems.
 
-    Each lock request and each operation must have a unique id, and at most one outcome. Every outcome must belong to a
-    recorded request or operation.
+    Each lock request, read and write must have a unique id. Each result must belong to a logged request, and no
+    request may have two results.
     """
     verdict = Verdict("wellformed")
     begun: dict[tuple[str, Name], Event] = {}
@@ -42,8 +42,8 @@ def check(events: Iterable[Event]) -> Verdict:
         elif what in ("lost", "left"):
             over.setdefault(("ask", event["id"]), event)
     for name, event in (over | ended).items():
-        # Report each end event that has no matching start event. This check runs last, because a few events are
-        # recorded out of order: a process may record being assigned a partition before it records asking for one.
+        # Report each result in the test's event log that has no matching request. This must wait until the whole log is
+        # read, because a result is sometimes logged before its request.
         if name not in begun:
             verdict.add(
                 "no beginning",

@@ -80,11 +80,9 @@ class _Counter:
         self.final: Event | None = None
 
     def end(self, end: Event, verdict: Verdict) -> None:
-        """Record how one attempt to increment the test's shared counter ended. The event ``end`` says whether it
-        succeeded, and which value it wrote.
+        """Count the logged result ``end`` of one attempt to increment a shared counter in a test.
 
-        If an earlier increment wrote the same value, add a "lost update" violation to
-        ``verdict``, the checker's result.
+        If an earlier increment wrote the same value, report a lost update in ``verdict``.
         """
         if end["what"] in ("refused", "failed"):
             self.surely_not += 1
@@ -135,7 +133,7 @@ class _Set:
 
     def __init__(self, key: Name) -> None:
         self.key = key
-        # Maps each element of the set to the recorded event of the call that added it.
+        # The test's processes add elements to a shared set. This maps each element to the logged "add" call for it.
         self.added: dict[Any, Event] = {}
         self.ends: dict[Any, Event] = {}
         self.final: Event | None = None
@@ -185,9 +183,9 @@ class _Set:
                     )
 
     def _contents(self, read: Event, verdict: Verdict) -> set[Any]:
-        """Return the elements listed in ``read``, an event that recorded the contents of the set under test.
+        """Return the elements that a test saw in one logged ``read`` of a shared set.
 
-        Add a violation to ``verdict`` for each duplicate, and for each element that no process can have added.
+        Report a violation in ``verdict`` for each duplicate, and for each element that was never successfully added.
         """
         verdict.checked += 1
         found = Counter(_elements(read))

@@ -71,13 +71,13 @@ class WaitSpan(NamedTuple):
 
 
 class HandOver(NamedTuple):
-    """One hand-over of a lock in a test: the interval from when it was free with a process waiting,
-    until a process acquired it.
+    """One hand-over of a lock to its next holder in a test. It spans the time during which the lock was free and a
+    process was waiting for it.
     """
 
     key: Name
     cause: str
-    # `start` is the first moment at which the lock was free and a process was waiting for it.
+    # A lock's hand-over is timed from the first moment at which the lock is free and a process is waiting for it.
     start: float
     end: float
 
@@ -115,16 +115,19 @@ class ReportFigures:
         return [one.end - one.start for some in self.waited.values() for one in some if one.end < math.inf]
 
     def storm_windows(self) -> tuple[int, list[int]]:
-        """Count the successful operations of a fault-injection test in consecutive time windows of `WINDOW_S` seconds.
+        """Return a fault-injection test's throughput, as the number of successful operations per
+        window of `WINDOW_S` seconds.
 
-        Return the index of the first window counted, and the list of counts. The windows cover the time from the first
-        success until all injected faults were healed.
+        The result is (number of windows skipped, counts). Windows before the first success are skipped. The counts end
+        when all faults were healed.
         """
         first = next((number for number, count in enumerate(self.successes) if count), 0)
         return first, self.successes[first : math.ceil(self.storm_s / WINDOW_S)]
 
     def standstill(self) -> tuple[float, float]:
-        """Return the start and the length, both in seconds, of the longest period without a successful operation."""
+        """Return the start and length, in seconds, of the longest outage in a fault-injection test. An outage is a
+        period in which no operation succeeded.
+        """
         first, windows = self.storm_windows()
         longest = run = end = 0
         for number, count in enumerate(windows, first + 1):
@@ -187,8 +190,8 @@ def _faults(events: Iterable[Event], origin: float, calm: float) -> list[FaultSp
 
 
 def _follow(events: Sequence[Event], origin: float, found: ReportFigures) -> None:
-    """Replay a test's recorded events, and add to ``found`` the periods in which each process waited for or held a
-    lock. Times are relative to ``origin``.
+    """Work out from a test's event log when each process waited for or held a lock. Add these periods to the statistics
+    ``found``, with times relative to ``origin``.
     """
     holders, fits = Holders(), capacities(events[0])
     asks: dict[Name, Event] = {}
@@ -238,14 +241,13 @@ class Moment(NamedTuple):
 
 
 def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin: float, most: int = 6) -> list[Moment]:
-    """Choose the most interesting time spans of a fault-injection test, for the report to show in detail.
+    """Choose up to ``most`` time spans of a fault-injection test for its report to show in detail. They show violated
+    guarantees and the slowest lock hand-overs.
 
-    The spans show violations and the slowest lock hand-overs. The violations come from the checkers'
-    ``verdicts``, and the hand-overs from the statistics in ``found``. ``most`` limits the number of spans. Their
-    times are relative to ``origin``.
+    Times are relative to ``origin``.
     """
-    # Violations are the most important thing to show, so they come first. Slow lock hand-overs follow, one for each
-    # cause: the slowest after a release, the slowest after a kill, and so on.
+    # The test report has room for only a few incidents. Violated guarantees matter most, so choose them first. Slow
+    # lock hand-overs fill the remaining places.
     chosen: list[Moment] = []
     for verdict in verdicts:
         for violation in verdict["first"][:2]:
@@ -267,11 +269,9 @@ def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin:
 
 
 def _around(title: str, text: str, key: Name, start: float, end: float, events: tuple[Event, ...] = ()) -> Moment:
-    """Return a time span for a test report to zoom in on, as a `Moment`. It runs from ``start`` to ``end``,
-    plus a margin on both sides.
+    """Return the time span from ``start`` to ``end``, widened by a margin, for a test report to show in detail.
 
-    ``title`` and ``text`` describe an incident on the lock ``key``, such as a slow hand-over. ``events`` are the
-    recorded evidence for that incident.
+    ``title`` and ``text`` say what happened to the lock ``key`` in that span. ``events`` are the relevant log entries.
     """
     margin = max(0.02, (end - start) * 0.35)
     return Moment(title, text, key, max(0.0, start - margin), end + margin, events)

@@ -192,14 +192,14 @@ def _legend(*entries: tuple[str, str]) -> str:
 
 
 def _waits(found: ReportFigures) -> list[str]:
-    """Return the part of the report about how long processes waited for locks."""
+    """Return the HTML section of a test report that shows how long processes waited for locks."""
     if not found.waits_s:
         return []
     rows: list[list[str]] = []
     by_kind: dict[str, list[float]] = {}
     for key, some in found.waited.items():
         waits = [one.end - one.start for one in some if one.end < math.inf]
-        by_kind.setdefault(_thing(key), []).extend(waits)
+        by_kind.setdefault(_without_partition(key), []).extend(waits)
     for key, waits in sorted(by_kind.items()):
         if waits:
             rows.append([key, f"{len(waits):,}", *_spread(waits)])
@@ -211,10 +211,9 @@ def _waits(found: ReportFigures) -> list[str]:
     ]
 
 
-def _thing(key: object) -> str:
-    """Return the lock name ``key`` without a partition number: "partition:shards/3" becomes "partition:shards".
-
-    The test report uses this to list all partitions of "shards" under one name.
+def _without_partition(key: object) -> str:
+    """Strip the partition number from a lock's name, so that a test report can group related locks. For example,
+    "partition:shards/3" becomes "partition:shards".
     """
     return str(key).split("/")[0]
 
@@ -247,7 +246,9 @@ def _hand_overs(found: ReportFigures) -> list[str]:
 
 
 def _moments(run: StormRun, found: ReportFigures, origin: float) -> list[str]:
-    """Return the HTML lines of the report's section that shows each violation and slow lock hand-over in detail."""
+    """Return the HTML section of a fault-injection test's report that shows timelines of violated
+    guarantees and slow lock hand-overs.
+    """
     chosen = moments(found, run.results["verdicts"], origin)
     if not chosen:
         return []
@@ -290,7 +291,7 @@ def _promises(run: StormRun) -> list[str]:
 
 
 def _result(one: Mapping[str, Any] | None) -> str:
-    """Return the result of a check as the text of a table cell."""
+    """Return the result of one correctness check as short text, for a table cell in a fault-injection test's report."""
     if one is None:
         return ""
     if one["violations"]:
@@ -310,7 +311,7 @@ def _faults(run: StormRun, found: ReportFigures) -> list[str]:
 
 
 def _again(run: StormRun) -> list[str]:
-    """Return the part of the report that explains how to run the same test again."""
+    """Return the HTML section of a fault-injection test's report that explains how to repeat the test."""
     return [f"<pre>{escape(run.command)}</pre>", _p(AGAIN)]
 
 

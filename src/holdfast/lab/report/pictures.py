@@ -95,7 +95,7 @@ def _windows(found: ReportFigures) -> tuple[list[int], list[int], float]:
     The result is ``(successes, failures, window_s)``. Both lists have one count for each time
     window of ``window_s`` seconds.
     """
-    # If there are too many windows to draw, neighbouring windows are merged.
+    # If the chart would have too many time windows, merge neighbouring ones. `wide` is how many are merged into one.
     wide = -(-len(found.successes) // MOST_WINDOWS) or 1
     sums = [
         [sum(counts[start : start + wide]) for start in range(0, len(counts), wide)]
@@ -185,9 +185,10 @@ def _bin(value: float) -> int:
 
 
 def lanes(found: ReportFigures, moment: Moment) -> str:
-    """Return an SVG timeline that shows when each process held a lock and when it waited, with one row per process.
+    """Draw an SVG timeline for a test report, with one row per process. It shows when each process
+    held a lock or waited for it.
 
-    The argument ``moment`` selects the lock and the period to draw. ``found`` has the statistics of the whole test.
+    ``moment`` names the lock and the time range. ``found`` has the test's measurements.
     """
     start, end = moment.start, moment.end
     held = [one for one in found.held.get(moment.key, []) if one.start <= end and one.end >= start]

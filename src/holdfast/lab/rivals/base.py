@@ -33,7 +33,9 @@ class RivalLock(Protocol):
         ...
 
     def lost_at(self) -> float | None:
-        """Return the time at which the third-party library reported that this lock was lost, or None if it has not."""
+        """Return the time at which the lock library under test signalled that this lock was
+        lost, or None if it has not.
+        """
         ...
 
     def close(self) -> None:
@@ -58,8 +60,10 @@ def plain_url(url: str) -> str:
 
 
 def session_s(ttl_s: float) -> float:
-    """Return the ZooKeeper session timeout that holdfast uses for leases of ``ttl_s`` seconds."""
-    # Other libraries get the same timeout, so that the comparison is fair.
+    """Return the ZooKeeper session timeout that holdfast uses for leases of ``ttl_s`` seconds.
+
+    Tests that compare holdfast with other lock libraries give them the same timeout, for fairness.
+    """
     return 1.5 * ttl_s + 1.5
 
 

@@ -88,17 +88,19 @@ def _storm(
 
 def _rows(name: str, outcome: StormOutcome) -> list[list[str]]:
     """Return the table rows with the test results of one library's lock."""
-    # holdfast's lock gets two rows: one for protecting a plain file, and one for protecting a cell (a stored value that
-    # refuses writes from former holders).
     events = history.read(outcome.folder / "history.jsonl").events
     found = [row(name, figures(events, KEY, BARE))]
+    # In this comparison of lock libraries, holdfast gets a second row. It shows the results when writes are also
+    # protected by fencing tokens.
     if name == OURS:
         found.append(row(f"{OURS}, with a cell", figures(events, KEY, FENCED)))
     return found
 
 
 def row(name: str, found: RivalFigures) -> list[str]:
-    """Return a table row with the test results of one library's lock."""
+    """Return one row of the table that compares lock libraries. It shows how the library ``name`` did
+    in a fault-injection test.
+    """
     return [
         name,
         f"{found.turns:,}",

@@ -91,10 +91,10 @@ def _follow(events: Iterable[Event]) -> _Followed:
 
 
 def _begins(found: _Followed, began: Holding, others: list[Holding]) -> None:
-    """Add one lock acquisition to the statistics that compare lock libraries.
+    """Count the lock acquisition ``began`` in ``found``, the statistics of a fault-injection test.
 
-    The arguments are the statistics to update (``found``), the acquisition (``began``), and any processes that still
-    held the lock at that moment (``others``). If there are such processes, also count a violation of mutual exclusion.
+    ``others`` are the processes that still held the lock at that moment. If there are any, also count a
+    violation of mutual exclusion.
     """
     found.turns += 1
     if (at := found.killed_at.pop(began.key, None)) is not None:

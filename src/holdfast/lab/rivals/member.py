@@ -26,8 +26,8 @@ class RivalMember(StormMember):
     """
 
     def connect(self) -> None:
-        """Do nothing, because no shared connection is needed to test a third-party lock. Each thread of the test opens
-        its own connection when it first uses the lock.
+        """Do nothing. When a third-party lock library is tested, each thread opens its own connection on first use, so
+        there is no shared connection to open.
         """
 
     def disconnect(self) -> None:
@@ -59,7 +59,7 @@ class RivalCounter(Workload):
         try:
             lock = self._connected()
             taken = lock.acquire(WAIT_S)
-        except Exception as trouble:  # each library raises its own kinds of errors
+        except Exception as trouble:  # the error type depends on which lock library is being tested
             self._gave_up(id, trouble)
             return
         if not taken:
@@ -67,8 +67,8 @@ class RivalCounter(Workload):
             return
         self.member.write("own", key=KEY, id=id)
         self._count()
-        # The version of this test that uses holdfast's lock makes an extra write at this point. Pause for about as long
-        # as that write takes, so that the comparison with this third-party lock is fair.
+        # This test compares a third-party lock with holdfast's. With holdfast's lock, it makes one more write here.
+        # Pause for about that long, so that both locks are held equally long.
         self.member.pause(WORK_S)
         told_at = lock.lost_at()
         self.member.write("lost", at=told_at, key=KEY, id=id, why="released" if told_at is None else "told")
@@ -102,14 +102,16 @@ class RivalCounter(Workload):
         return self.lock
 
     def _gave_up(self, id: str, trouble: Exception) -> None:
-        """Record that the lock request ``id`` failed with the error ``trouble``, then reconnect and pause briefly."""
+        """Write to the test's event log that the lock request ``id`` failed with the error ``trouble``. Then drop the
+        connection and pause, so that the next attempt starts afresh.
+        """
         self.member.write("gave_up", key=KEY, id=id, why=f"{type(trouble).__name__}: {trouble}"[:200])
         self._reconnect()
         self.member.pause(0.2)
 
     def _reconnect(self) -> None:
-        """Close and discard the object of the lock under test, so that the next use of the
-        lock reconnects to the server.
+        """Close and discard the lock object, ignoring errors. The next attempt to acquire the lock creates a new
+        one, with a new connection.
         """
         lock, self.lock = self.lock, None
         if lock is not None:

@@ -39,10 +39,9 @@ class RedisPyRival(RivalAdapter):
 
 
 class PythonRedisLockRival(RivalAdapter):
-    """An adapter for the lock of python-redis-lock.
+    """An adapter that lets fault-injection tests use the lock from the PyPI package ``python-redis-lock``.
 
-    A thread renews the lock, and the next waiting process is woken through a list in Redis. The length of the lease is
-    a whole number of seconds.
+    That lock is renewed by a background thread. Its TTL is rounded up to whole seconds.
     """
 
     def __init__(self, given: AdapterOptions) -> None:
@@ -56,7 +55,9 @@ class PythonRedisLockRival(RivalAdapter):
 
 
 class PotteryRival(RivalAdapter):
-    """An adapter for the lock of pottery, which implements Redlock on several independent Redis servers."""
+    """An adapter that lets fault-injection tests use the Redlock implementation from the PyPI package ``pottery``, on
+    several independent Redis servers.
+    """
 
     def __init__(self, given: AdapterOptions) -> None:
         self._pottery: Any = import_module("pottery")

@@ -13,7 +13,9 @@ from .base import AdapterOptions, RivalAdapter, plain_url, session_s
 
 
 class ToozRival(RivalAdapter):
-    """An adapter for the lock of tooz, with its driver for Redis, ZooKeeper or PostgreSQL."""
+    """An adapter that lets fault-injection tests use the lock from OpenStack's ``tooz`` library, on
+    Redis, ZooKeeper or PostgreSQL.
+    """
 
     def __init__(self, given: AdapterOptions) -> None:
         coordination: Any = import_module("tooz.coordination")

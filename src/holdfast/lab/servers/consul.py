@@ -46,7 +46,8 @@ class ConsulServer(ServerProcess):
     def answers(self) -> bool:
         connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=30)
         try:
-            # Test readiness with a write, because Consul accepts writes only a moment after it has elected its leader.
+            # Test readiness with a write, because Consul still rejects writes for a moment after
+            # it has elected its leader.
             connection.request("PUT", "/v1/kv/ready", "yes", {"X-Consul-Token": self.token} if self.token else {})
             return connection.getresponse().status == 200
         except http.client.HTTPException:

@@ -215,8 +215,8 @@ class PgBouncer(Unprivileged):
 
     @property
     def bare_url(self) -> str:
-        """A URL that connects only through this PgBouncer. It lacks the option ``listen_url``, which lets clients
-        bypass PgBouncer for PostgreSQL's LISTEN, so its clients may receive no notifications.
+        """A URL that sends all connections through this PgBouncer, even those for PostgreSQL's LISTEN. A client that
+        uses this URL may therefore receive no notifications.
         """
         return f"postgresql://postgres@127.0.0.1:{self.port}/postgres"
 

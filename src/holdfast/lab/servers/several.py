@@ -16,7 +16,7 @@ class ServerGroup(Generic[S]):
     servers: list[S]
 
     def all(self) -> Sequence[ServerProcess]:
-        """Return all servers of this group."""
+        """Return all test servers that this object starts and stops together."""
         return self.servers
 
     def start(self) -> None:

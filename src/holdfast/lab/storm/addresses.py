@@ -79,16 +79,15 @@ def _leads_to_other_servers(url: str) -> bool:
     scheme = url.partition("://")[0]
     if scheme == "mongodb":  # MongoDB clients discover the other members of a replica set by themselves.
         return not re.search(r"[?&]directconnection=true(&|$)", url, re.IGNORECASE)
-    # These URLs do not list all servers either. A Kubernetes client finds its servers in a kubeconfig file, and a
-    # Consul URL names an agent that forwards requests to other servers.
+    # These kinds of URL can lead to servers that they do not name. For example, Kubernetes reads its servers from a
+    # kubeconfig file, and a Consul agent forwards requests to other servers.
     return scheme in ("kubernetes", "consul", "consuls") or scheme.endswith(("+sentinel", "+cluster", "+srv"))
 
 
 def _names_its_hosts(url: str) -> bool:
-    """Return whether ``url`` names, as plain hosts, all servers that a client will connect
-    to, and does not ask for TLS.
+    """Return whether a test can redirect a client to proxies just by replacing the hosts in ``url``.
 
-    Only then can a test put proxies in front of the servers by replacing the hosts in the URL.
+    The URL must list every server that the client connects to, and must not use TLS.
     """
     scheme, _, rest = url.partition("://")
     if scheme in POSTGRES_SCHEMES:

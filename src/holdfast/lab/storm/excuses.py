@@ -46,10 +46,10 @@ def _is(event: Event, kind: str) -> bool:
 
 
 def _run_out(events: list[Event]) -> Iterator[Event]:
-    """Yield the "lost" events that killed processes did not get to record in a fault-injection test.
+    """Yield a "lost" event for each lease that had already expired when a fault-injection test killed its holder.
 
-    A lease may expire, and its holder may be killed before it notices. Without a "lost" event at the time of expiry,
-    the process would seem to hold the lock until the kill.
+    The holder died before it could log the loss. The test's log would otherwise show it
+    holding the lock until the kill.
     """
     holders, until = Holders(), dict[Name, float]()
     for event in events:
@@ -65,17 +65,16 @@ def _run_out(events: list[Event]) -> Iterator[Event]:
 def surely_waited(
     claim: ClaimView, capacity: int, before: Iterable[ClaimView], after: Iterable[ClaimView], *, fair: bool
 ) -> bool:
-    """Return whether the lock request ``claim`` was certainly waiting, and not holding the lock, at the
-    moment when a test evicted it.
+    """Return whether the lock request ``claim`` was certainly still waiting when a test forcibly
+    removed it from the lock's queue.
 
-    ``before`` and ``after`` are snapshots of the lock's queue around the eviction. ``capacity`` is the number of
-    permits that the lock has. Pass ``fair=True`` if the lock is granted in queue order.
+    ``before`` and ``after`` are snapshots of the queue around the removal. ``capacity`` is
+    the lock's number of permits.
     """
-    # `before` and `after` are snapshots of the lock's queue. A request that blocks `claim` in both has blocked it the
-    # whole time. If such requests leave too few permits, `claim` cannot have held the lock. In a fair (FIFO) queue, all
-    # earlier requests count as blocking. In an unfair queue, only holders count.
+    # With a fair (FIFO) lock, every earlier request can block the request `claim`. Otherwise only holders can.
     ahead = itertools.takewhile(lambda one: one.id != claim.id, before) if fair else before
     still = {one.id for one in after if fair or one.admitted}
+    # The lock request `claim` was waiting if the requests that stayed ahead of it throughout left too few permits.
     return sum(one.weight for one in ahead if one.id in still and (fair or one.admitted)) + claim.weight > capacity
 
 
@@ -83,8 +82,8 @@ def _evictions(events: list[Event]) -> Iterator[Event]:
     """Yield a "lost" event for each holder that a fault-injection test evicted, that is, removed from
     the lock's queue by force.
     """
-    # With a quorum of Redis servers, a lease's token can change after it is first issued. So evicted holders are
-    # matched by the id of their lock request, not by token.
+    # Find an evicted lock holder's acquisition by its request id, not by its fencing token. On a quorum of Redis
+    # servers, a request's token can change after it is first issued.
     owns: dict[Name, list[Event]] = {}
     ends: dict[Name, float] = {}
     ttl_s = math.inf
@@ -125,10 +124,10 @@ def _lost(own: Event, at: float, why: str) -> Event:
 
 
 def _drops(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
-    """Yield made-up events that delete every stored value whenever a fault-injection test wiped the servers' data.
+    """Yield a synthetic delete operation for each stored value and each of the ``flushes``.
 
-    ``flushes`` are the events that recorded those wipes. The made-up deletions keep the consistency checkers from
-    reporting the data loss as a violation.
+    A flush is a deliberate wipe of the servers' data in a fault-injection test. The deletes keep the consistency checks
+    from reporting that loss as a bug.
     """
     for key in _opened(events):
         for number, flush in enumerate(flushes):
@@ -138,18 +137,15 @@ def _drops(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
 
 
 def _opened(events: list[Event]) -> set[Name]:
-    """Return the keys of the stored values that any process tried to open for writing, according to a
-    test's recorded ``events``.
-    """
+    """Return the keys to which any process requested write access, according to a test's logged ``events``."""
     return {event["key"] for event in events if event["what"] == "call" and event["op"] == "open"}
 
 
 def _in_epochs(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
-    """Yield a test's recorded ``events``, with the keys of its counters and sets renamed after every
-    wipe of the servers' data.
+    """Yield a fault-injection test's logged ``events`` with their keys renamed, so that deliberate data wipes are
+    not reported as lost writes.
 
-    A wipe empties the stored data on purpose. The checkers treat a new key as a new, empty object, so they do not
-    report lost writes. ``flushes`` are the events that recorded the wipes.
+    ``flushes`` are the wipes. For example, a counter "n" becomes "n (0)" before the first wipe, and "n (1)" after it.
     """
     opened = _opened(events)
     ends = {event["id"]: event for event in events if event["what"] in OUTCOMES}
@@ -168,9 +164,9 @@ def _in_epochs(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
             if first == last:
                 yield {**event, "key": f"{key} ({first})"}
             else:
-                # The servers lost their data while this operation was running, so it may have taken effect before or
-                # after the loss. Each period between losses is checked as a separate key, so emit the operation once
-                # for each period that it overlaps.
+                # The test wiped the servers' data during this operation, so the operation may belong before or
+                # after the wipe. The lost-write check uses a separate key for each period between wipes. Yield a
+                # copy for each possible period.
                 overlap.add(event["id"])
                 for number in range(first, last + 1):
                     yield {**event, "key": f"{key} ({number})", "id": f"{event['id']} ({number})"}

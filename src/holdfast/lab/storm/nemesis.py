@@ -64,7 +64,7 @@ class Nemesis:
         self.chance = random.Random(plan.seed)
         self.counts: Counter[str] = Counter()
         self._first = self.chance.sample(plan.faults, len(plan.faults))
-        # For each planned step: the time, the name of the process, and the function to call.
+        # The scheduled ends of injected faults, each as (time, name of the affected worker process, function to call).
         self._later: list[tuple[float, str, Callable[[], None]]] = []
         self._recovers_until: dict[str, float] = {}
 
@@ -136,18 +136,20 @@ class Nemesis:
         return self._recovers_until.get(member.name, 0.0) < now()
 
     def _fault_length_s(self) -> float:
-        """Return a random duration for a fault. Most faults last longer than a lease."""
+        """Return a random duration in seconds for an injected fault. It is usually long
+        enough for a lease to expire.
+        """
         return self.chance.uniform(0.5, 2.0) * self.crew.target.expiry_s
 
     def _fault(self, kind: str, of: str, **more: Any) -> None:
-        """Record in the test's history that a fault of this ``kind`` begins. ``of`` names what it
-        affects, such as a process.
+        """Write to a fault-injection test's event log that a fault of this ``kind`` begins. The argument ``of`` is the
+        fault's target, such as a process name.
         """
         self.crew.write("fault", kind=kind, of=of, **more)
 
     def _healed(self, kind: str, member: MemberProcess) -> None:
-        """Record in the test's history that a fault of this ``kind`` has ended, and give the
-        affected process time to recover.
+        """Write to the test's event log that an injected fault of this ``kind`` has ended. The affected process
+        ``member`` is then spared further faults for a while.
         """
         self.crew.write("healed", kind=kind, of=member.name)
         self._let_recover(member)
@@ -176,8 +178,8 @@ class Nemesis:
         self._after(self.crew.target.expiry_s, member, lambda: self._end_leave(member))
 
     def _end_leave(self, member: MemberProcess) -> None:
-        """Replace the worker process ``member``, which the fault-injection test told earlier to exit. Kill it
-        first if it has not exited.
+        """Finish simulating a graceful restart of the worker process ``member``, which the test has already asked to
+        exit. Kill it if it is still running, and start a new one.
         """
         self.crew.kill(member)
         self._replace(member, "leave")
@@ -204,7 +206,9 @@ class Nemesis:
     # The following methods inject faults into the network connections of a single test process.
 
     def _cut(self, member: MemberProcess) -> None:
-        """Reset all connections between a process and the servers."""
+        """Inject a network fault: reset all TCP connections between the test's worker process
+        ``member`` and the lock servers.
+        """
         self._fault("cut", member.name)
         for proxy in member.proxies:
             proxy.cut()

@@ -72,9 +72,9 @@ def die_with_parent() -> None:
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
-def member_of(options: dict[str, Any]) -> tuple[StormMember, list[Workload]]:
-    """Set up one worker process of a fault-injection test from its ``options``. Return the state that its threads
-    share, and the workloads that it has to run.
+def set_up_worker(options: dict[str, Any]) -> tuple[StormMember, list[Workload]]:
+    """Set up one worker process of a fault-injection test from its ``options``. Return its shared state, and the
+    activities that it will repeat, such as incrementing a counter.
     """
     if options.get("rival"):
         from ..rivals.member import RivalCounter, RivalMember
@@ -92,7 +92,7 @@ def main() -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     logging.basicConfig(level=logging.CRITICAL)
     warnings.simplefilter("ignore")
-    run(*member_of(json.loads(sys.stdin.readline())))
+    run(*set_up_worker(json.loads(sys.stdin.readline())))
 
 
 if __name__ == "__main__":

@@ -39,23 +39,23 @@ held for longer than it was.
 
 
 class Recorder:
-    """Records when one client requests, holds and loses locks."""
+    """A client's event hook that writes to a test's log when the client requests, acquires and loses locks.
 
-    # This object is installed as a client's hook, and is called with each lease event. It tracks only one request per
-    # lock, so the client must not request a lock again until its previous request for that lock has ended.
+    The client must have at most one request per lock at a time.
+    """
 
     def __init__(self, write: Writer) -> None:
         self.write = write
         self.session: Session | None = None
-        # For each lock that is being acquired, this maps its key to the id under which the request was recorded.
+        # Maps the name of each lock that this client is waiting for to the request's id in the test's event log.
         self._asks: dict[str, str] = {}
-        # These are the locks that the client holds now, by the id of its entry in each lock's queue. Each value is a
-        # pair: the id used for this acquisition in the recorded events, and the lease's state.
+        # The locks that this client holds: {holdfast's id for the lock request: (its id in the
+        # test's event log, lease state)}.
         self._held: dict[str, tuple[str, ClaimState]] = {}
         self._numbers = itertools.count(1)
 
     def new_id(self) -> str:
-        """Return an id that no other recorded event has."""
+        """Return a unique id for a request in the test's event log."""
         return f"{self.write.who}.{next(self._numbers)}"
 
     def ask(self, key: str, weight: int = 1) -> None:
@@ -77,8 +77,8 @@ class Recorder:
         The holdfast client calls this hook for each of its events.
         """
         key = event.turnstile.address
-        # Skip holdfast's internal locks. Also skip group memberships: they take no permits (their weight is 0), so they
-        # cannot violate mutual exclusion.
+        # Leave holdfast's internal locks out of the test's event log. Also leave out requests that take no permits,
+        # such as joining a group. They cannot violate mutual exclusion.
         if event.turnstile.kind in INTERNAL_KINDS or not event.claim.weight:
             return
         if event.kind == "waiting" and key in self._asks:
@@ -99,8 +99,8 @@ class Recorder:
         self._record_lost(claim_state_of(self.session, lease).claim.id, "released")
 
     def releasing_key(self, key: str) -> None:
-        """Record in the test's history that this client is releasing its lock on the partition ``key``. Call this just
-        before the actual release.
+        """Write to a fault-injection test's event log that this client is releasing the lock named ``key``. Call this
+        just before the actual release.
         """
         for claim_id, (_, claim_state) in list(self._held.items()):
             if claim_state.turnstile.address == key:
@@ -130,8 +130,8 @@ class Recorder:
             self.gave_up(key, "over")
             return
         if key not in self._asks:
-            # The test's checkers expect a recorded request before each acquisition. A process is given partitions
-            # without asking for them, so record the missing request now.
+            # Every acquisition in the test's event log needs a matching request. Some locks, such as those of
+            # partitions, are assigned without a request, so log one now.
             self.ask(key)
         id = self._asks.pop(key)
         self._held[event.claim.id] = id, claim_state
@@ -154,10 +154,10 @@ class Recorder:
         try:
             yield result
         except HoldfastError as trouble:
+            # Only holdfast's own errors go into the test's event log. After any other exception, the operation has no
+            # logged result, as if the process had died.
             self.write(outcome(op, trouble), id=id, why=type(trouble).__name__)
             raise
-        # This line is reached only on success. An exception other than `HoldfastError` leaves the operation without a
-        # recorded outcome, as if the process had died.
         self.write("done", **result)
 
 

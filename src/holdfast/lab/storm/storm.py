@@ -115,11 +115,11 @@ def workload_types(plan: StormPlan) -> list[type[Workload]]:
 def run(
     plan: StormPlan, target: StormTarget, folder: Path, check: Callable[[], None], say: Callable[[str], None]
 ) -> StormOutcome:
-    """Run one fault-injection test: start several processes that use locks on the servers ``target``, inject the faults
-    that ``plan`` specifies, and check the recorded results.
+    """Run the fault-injection test ``plan`` against the lock servers ``target``. Return its results, and also write
+    them to ``folder``.
+
+    ``check`` is called frequently, and may raise an exception to abort the test. ``say`` shows a message to the user.
     """
-    # The test's results are returned, and also written to `folder`. The callback `check` is called frequently, and may
-    # raise an exception to abort the test and end all its processes. The callback `say` shows a message to the user.
     raw = folder / "raw"
     options: dict[str, Any] = {
         "namespace": f"holdfast-storm-{os.getpid()}-{plan.seed}",
@@ -214,8 +214,8 @@ def _record_final_state(
 
 
 def _claims(client: Client) -> dict[str, list[int]]:
-    """Return the fencing tokens of all holders and waiters of each lock, keyed by the
-    lock's address (``kind:name``).
+    """Return the fencing tokens in each lock's queue, keyed by names such as "lock:invoice". Waiters are included,
+    since a client gets its token when it joins the queue.
     """
     session = client.session
     found = drive(session.call(session.engine.list("")))
@@ -224,7 +224,9 @@ def _claims(client: Client) -> dict[str, list[int]]:
 
 
 def _clean(client: Client, kinds: Sequence[type[Workload]], namespace: str, say: Callable[[str], None]) -> None:
-    """Delete the values that the test has stored."""
+    """Delete the data that a fault-injection test stored on the server. If that fails,
+    tell the user through ``say``.
+    """
     try:
         for cell in [cell for kind in kinds for cell in kind.cells]:
             client.cell(cell).drop()

@@ -60,7 +60,9 @@ class StormTarget:
         return hosts_in(self.url) if self.url_by_port is None else [("127.0.0.1", self.servers[0].port)]
 
     def through(self, ports: Mapping[Address, int]) -> str:
-        """Return the URL with each server replaced by its proxy. ``ports`` has the port of each server's proxy."""
+        """Return a URL that reaches the test's lock servers through fault-injecting proxies. ``ports`` maps each
+        server's address to the port of its proxy.
+        """
         return proxied(self.url, ports) if self.url_by_port is None else self.url_by_port(ports[self.hosts[0]])
 
 
@@ -93,7 +95,9 @@ def _redis(folder: Path) -> RedisServer:
 
 
 def _quorum(folder: Path) -> QuorumServers:
-    """Return three independent Redis servers for testing the quorum engine, each set to sync every write to disk."""
+    """Return three independent Redis servers, for testing locks that need a majority of them. Each server
+    syncs every write to disk.
+    """
     return QuorumServers(folder, *SYNCED, count=3)
 
 
@@ -142,8 +146,8 @@ def _observed_expiry_s(ttl_s: float) -> float:
     This is for backends such as S3, which cannot expire leases. There, a waiting client uses its own clock to
     decide that a lease has expired.
     """
-    # A waiting client may first see the lease almost one TTL after the holder's last renewal. It then waits one more
-    # TTL before it treats the lease as expired. That makes two TTLs in total.
+    # This backend cannot expire leases, so a waiting client must see a lease stay unchanged for one whole TTL. It may
+    # start watching almost one TTL after the last renewal. That makes two TTLs.
     return 2 * ttl_s * (1 + DRIFT_SHARE)
 
 
@@ -151,8 +155,8 @@ def _etcd_expiry_s(ttl_s: float) -> float:
     """Return the longest time, in seconds, for which etcd keeps the locks of a dead process whose
     leases last ``ttl_s`` seconds.
     """
-    # holdfast asks etcd for a lease of 1.25 times `ttl_s`. Allow 1 s more because that is rounded up to whole seconds,
-    # and 0.5 s more because etcd may expire a lease late.
+    # A dead process's lock lasts as long as its etcd lease, which holdfast sets to 1.25 * ttl_s. Rounding up to whole
+    # seconds can add 1 s, and etcd can be 0.5 s late in expiring it.
     return 1.25 * ttl_s + 1.5
 
 

@@ -39,8 +39,8 @@ def read_data(text: NamedText, data: object, *, exact: bool = False) -> Describe
             for option, value in options.items():
                 _check_option(text, options.get("algorithm", "ring"), option, value)
             return described
-        # The file has no "nodes" section. It could be a shorthand that lists the nodes at the top level, such as {"a":
-        # 2, "b": 1}. That shorthand is not accepted if `exact` is true.
+        # A config file without a "nodes" section may list its servers at the top level, as in {"a": 2, "b": 1}. With
+        # `exact`, the section is required.
         is_map = _is_map_of_nodes(fields)
         if exact or not is_map:
             hint = ": put the node names under the TOML heading [nodes]" if is_map else _hint(fields)
@@ -59,8 +59,8 @@ def as_map(data: object) -> dict[str, Any] | None:
 
 def _is_map_of_nodes(fields: dict[str, Any]) -> bool:
     if "points" in fields or [*fields.values()] == [None]:
-        # These keys are not node names. "points" is an option of the hash ring. A lone key without a value, such as
-        # "servers:" in YAML, is the heading of an empty list of nodes.
+        # This part of the config file does not list servers. Either it holds the hash ring option "points", or it is
+        # just an empty heading, such as "servers:" in YAML.
         return False
     if all(field_name(field) in FIELDS for field in fields) or all(map(_is_url, fields.values())):
         return True

@@ -46,11 +46,13 @@ _JOINERS = str.maketrans("", "", "\u200c\u200d")
 
 
 class DescribedNodes(NamedTuple):
-    """The contents of a file that lists servers, with options such as the algorithm that assigns keys to them."""
+    """A parsed configuration file for consistent hashing: the servers that it lists, and options
+    such as the hashing algorithm.
+    """
 
     nodes: dict[str, Node]
     options: dict[str, Any]
-    # Maps node names to URLs. A node is included only if the file gives it a URL in addition to its name.
+    # The URL of each server, by name. It covers only servers that were configured with both a name and a URL.
     urls: dict[str, str]
 
 
@@ -82,8 +84,6 @@ class NodeList:
 
         ``at`` is the position of its name in the file, for error messages.
         """
-        # `weight` is None if the file leaves this node's weight blank. That is valid only if no
-        # node in the file has a weight.
         text = self.text
         if not isinstance(name, str):
             text.wrong(at, f"a node's name must be text, not {shown(name)}")
@@ -104,6 +104,7 @@ class NodeList:
         if len(self.nodes) == MAX_NODES:
             text.wrong(at, f"a nodes file has {MAX_NODES:,} nodes at most, and this one has more")
         if weight is None:
+            # The user left this server's weight blank. That is reported as an error later if other servers have one.
             self._blank.append((name, at))
         self._weighted |= weight is not None
         number = 1.0 if weight is None else self._number(name, weight, at if weight_at is None else weight_at)
@@ -148,10 +149,10 @@ class NodeList:
             self.text.wrong(at, str(wrong))
 
     def refuse_heading(self, at: Position) -> None:
-        """Raise `Misuse` if the first node read from a file looks like a title or column heading
-        rather than a node's name.
+        """Raise `Misuse` if a user's list of server names seems to start with a column heading, which
+        would be mistaken for a server.
 
-        ``at`` is the first node's position in the file. It is used only in the error message.
+        ``at`` is the position of the first entry in the file, for the error message.
         """
         first, *others = self.nodes or [""]
         if not self.exact and others and self.nodes[first] == Node() and _is_heading(first, others):
@@ -162,14 +163,10 @@ class NodeList:
             self.text.wrong(at, f"the first entry, {first!r}, looks like a heading rather than a node: {hint}")
 
     def described(self, options: dict[str, Any] | None = None, at: Position = None) -> DescribedNodes:
-        """Return a `DescribedNodes` with all servers that a file lists, and the file's ``options``. Call this after
-        the whole file has been read.
+        """Finish parsing a configuration file, and return its servers together with ``options``.
 
-        Raise `Misuse` if no servers were found. That error points to ``at``, the position in the
-        file where they were expected.
-
-        A file may give each server a weight. Also raise `Misuse` if it does so for some servers, but leaves
-        the weight blank for others.
+        Raise `Misuse` if the file lists no servers. The error points to the file position ``at``. Also raise `Misuse`
+        if some servers have a weight and others have a blank one.
         """
         if not self.nodes:
             self.text.wrong(at, "there are no nodes")

@@ -14,7 +14,7 @@ FIELDS = (*NAME_FIELDS, "port", "weight", "zone")
 
 
 def field_name(written: str) -> str:
-    """Normalize the name of a column or field in a file that lists nodes: strip surrounding
+    """Normalize a CSV column name or JSON field name for comparison: strip surrounding
     whitespace, and fold its case.
     """
     return written.strip().casefold()

@@ -28,8 +28,8 @@ def split_weight(text: str) -> tuple[str, str | None]:
         return found[4] or found[1], found[2]
     if found := _MEMCACHED.fullmatch(text):
         return found[1], found[2]
-    # Try the form NAME=WEIGHT, unless the text contains a URL. In that case, an "=" belongs to the URL's query
-    # string or to the form NAME=URL.
+    # Split "a=2" into a server's name and weight. Leave anything with a URL alone, because "=" also occurs in
+    # query strings and in NAME=URL.
     if "://" not in text and (found := _EQUALS.fullmatch(text)):
         return found[1], found[2]
     return text, None

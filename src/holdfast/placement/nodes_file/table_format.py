@@ -45,8 +45,8 @@ class Header(NamedTuple):
 
 
 def find_header(text: NamedText) -> Header | None:
-    """Find the header row of a table of nodes, such as a CSV file, in ``text``. Return its position and column
-    separator, or None if the text has no such table.
+    """Find the header row, such as ``name,weight``, in a CSV-like list of servers. Return its position in ``text`` and
+    its column separator, or None if there is no header row.
     """
     at = 0
     for line in islice(text.lines(), HEADER_LINES):
@@ -58,9 +58,8 @@ def find_header(text: NamedText) -> Header | None:
                 continue
             cells = [field_name(cell) for cell in _cells(line, separator)]
             known = [cell for cell in cells if cell in FIELDS]
-            # If the cells are separated by a comma, semicolon, tab or "|", one known column name is enough to
-            # identify the header. Spaces and other characters also occur in titles and data, so with those every cell
-            # must be a known column name.
+            # Decide whether this line is the table's header row. With a common separator such as a comma, one known
+            # column name is enough. With any other separator, such as a space, all cells must be known column names.
             if known and len(cells) > 1 and (separator in SEPARATORS or len(known) == len(cells)):
                 return Header(at, separator)
         at += len(line) + 1
@@ -112,8 +111,8 @@ def _check_above(text: NamedText, header: Header, columns: int) -> None:
     at = 0
     for line in above:
         filled = [cell for cell in _cells(line, header.separator) if cell.strip()]
-        # In a table with one column, a title above the table looks just like a node's row. Treat a line as a title if
-        # it starts with a capital letter, and a blank line separates it from the table's header row.
+        # In a one-column list of servers, a title above the header row looks just like a server name. Assume that it is
+        # a title if it is capitalized and a blank line comes before the header row.
         is_title = line.startswith(("#", "sep=")) or (columns == 1 and is_apart and line.lstrip('"')[:1].isupper())
         if len(filled) == columns and not is_title:
             text.wrong(at, "this row is above the header of the table: remove it, or put it below if it is a node")

@@ -55,10 +55,11 @@ class PlannedChange(NamedTuple):
 
 
 class StoreAdmin:
-    """The administration of a store: its creation, its status, repairs, and changes of its servers."""
+    """An admin client for a replicated key-value store. It can create, inspect and repair the store, and change its
+    servers. It is not thread-safe.
 
-    # Pass either `map` or `client`. `map` is a fixed list of the store's servers. `client` is a connection to the lock
-    # backend on which that list is saved. An instance must be used by only one thread at a time.
+    Pass either ``map``, a fixed list of the store's servers, or ``client``, a connection from which to load that list.
+    """
 
     def __init__(self, client: Client | None, name: str, *, map: StoreMap | None = None) -> None:
         self._client, self._name, self._map = client, name, map
@@ -173,13 +174,10 @@ class StoreAdmin:
         effort: float = EFFORT,
         told: Callable[[ChangeProgress], object] | None = None,
     ) -> StoreMap:
-        """Carry out a planned change of the store's servers, while the store stays in use. Return the
-        store's new configuration.
+        """Add or remove servers of the key-value store as ``planned``, and move the data while the store stays in use.
+        Return the new configuration. Without ``planned``, resume an interrupted change.
 
-        Without ``planned``, continue a change that was interrupted.
-
-        ``effort`` throttles the copying: with ``effort=0.25``, it runs a quarter of the time and pauses for the rest.
-        ``told`` is a callback for progress reports.
+        ``effort`` throttles the data transfer: at 0.25, it runs a quarter of the time. ``told`` is a progress callback.
 
         Raise `AcquireTimeout` if another process is changing the store.
         """
@@ -227,19 +225,19 @@ class StoreAdmin:
             store(changed)
             drive(adopt_servers(access, changed, checked))
 
-    # The following methods report the status of the store's servers, and repair their data.
+    # The following methods monitor and repair the servers of the key-value store.
 
     def wait(
         self, timeout_s: float | None = None, *, told: Callable[[Mapping[str, str]], object] | None = None
     ) -> bool:
-        """Wait until it is safe to stop any one server of the store. Return False if that takes more
-        than ``timeout_s`` seconds.
+        """Wait until all servers of the key-value store answer and have all their data. Return False
+        after ``timeout_s`` seconds.
 
-        Call this between the steps of a rolling restart. Stopping a server is safe once all servers answer and have all
-        their data. While it waits, this method helps by copying missing data to the servers.
+        It is then safe to stop any one server, so call this between the steps of a rolling restart. While waiting, this
+        method copies missing data to the servers.
 
-        The optional keyword argument ``told`` is a progress callback. It gets a dict that maps each unready server to
-        the reason. It is called again when the servers or reasons change.
+        ``told`` is a progress callback. It gets a dict from each unready server to the reason, at first
+        and whenever these change.
         """
 
         def kinds(unready: Mapping[str, str]) -> dict[str, str]:
@@ -265,10 +263,10 @@ class StoreAdmin:
                     access.use_map(self.map)
 
     def status(self, *, passive: bool = False) -> StoreStatus:
-        """Return the status of the store and of each of its servers.
+        """Return the status of the key-value store and of each of its servers.
 
-        By default this first does the quick maintenance that every client does on connecting, such as marking servers
-        that have missed writes. Pass ``passive=True`` to change nothing on the servers.
+        By default, this call also fixes small problems. For example, it flags a server for repair if the server has
+        missed writes. Pass ``passive=True`` to make the call read-only.
         """
         map = self.map
         with self._connect(map, checks=not passive) as access:
@@ -277,13 +275,11 @@ class StoreAdmin:
         return status_of(maintainer, map, self._progress() if map.moving else None)
 
     def repair(self, *, accept_lost: bool = False) -> int:
-        """Compare the replicas on the store's servers, and copy missing data to the servers that lack it.
+        """Compare the replicas of the key-value store, and copy missing data to the servers that lack it. Return how
+        many partitions (groups of keys) differed.
 
-        Keys are compared in groups, called partitions. Return the number of partitions whose replicas differed.
-
-        A repair can restore a server that has lost its data only if enough other servers are available. Until then,
-        that server stays out of service. The keyword argument ``accept_lost=True`` puts it back into service anyway.
-        Acknowledged writes may then be lost.
+        A server that has lost its data stays out of service while too few others are available to restore it.
+        ``accept_lost=True`` puts it back into service anyway, at the risk of losing acknowledged writes.
         """
         map = self.map
         with self._connect(map) as access:
@@ -311,8 +307,8 @@ class StoreAdmin:
     @contextmanager
     def _connect(self, map: StoreMap, *, checks: bool = True) -> Generator[RunningStore]:
         """Connect to the servers of a store, and disconnect at the end of the ``with`` block."""
-        # With `checks`, connecting also runs a health check that may write to the servers. For example, it flags a
-        # server for repair if that server has missed writes.
+        # Pass `checks=False` to connect without writing anything. Otherwise a health check runs first, and flags
+        # servers that have missed writes for repair.
         access = RunningStore(map, _OPTIONS, None, founds=False, checks=checks)
         try:
             yield access

@@ -28,13 +28,11 @@ from .running import RunningStore
 
 
 async def adopted_map(access: RunningStore, map: StoreMap) -> StoreMap:
-    """Return a copy of ``map``, the configuration of an existing key-value store, with the store's ID
-    and version number filled in.
+    """Read an existing key-value store's ID and configuration version from its servers. Return a copy of the
+    user-supplied configuration ``map`` with these two values filled in.
 
-    The user who supplies ``map`` does not know these two values, so they are read from the store's servers.
-
-    Raise `Misuse` if the servers belong to different stores, or if a server holds keys that ``map`` does not assign to
-    it. Raise `Unavailable` if too few servers answer.
+    Raise `Misuse` if the servers belong to different stores, or if their data does not match the configuration. Raise
+    `Unavailable` if too few servers answer.
     """
     replies, silent = await access.execute(probe_all(map, settings=False))
     if len(silent) >= map.write:

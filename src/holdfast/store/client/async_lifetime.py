@@ -31,7 +31,9 @@ class AsyncStoreBase(pickling.OneInProcess):
         _stores.add(self)
 
     async def _open(self) -> AsyncRunningStore:
-        """Return the store's connections for the running event loop. The first call opens them."""
+        """Return the running event loop's connections to the servers of the key-value store.
+        The first call opens them.
+        """
         loop = asyncio.get_running_loop()
         async with self._opening.setdefault(loop, asyncio.Lock()):
             if self._closed:
@@ -85,7 +87,8 @@ def _make(
 
 
 _stores: weakref.WeakSet[AsyncStoreBase] = weakref.WeakSet()
-# A forked child must not delete its parent's stores, because that would close sockets which the parent uses.
+# A forked child keeps the connections that it inherited in this list. If they were garbage-collected, they would close
+# sockets that the parent still uses.
 _inherited: list[AsyncRunningStore] = []
 
 

@@ -28,7 +28,7 @@ log = get_logger("holdfast.store")
 
 
 class AsyncRunningStore(StoreClientState):
-    """The connections and background tasks that an asyncio store has in one event loop."""
+    """The connections and background tasks that an asyncio client of the key-value store has in one event loop."""
 
     # This object and its tasks hold no reference to the user's store object, so that the
     # latter can be garbage-collected.
@@ -45,9 +45,9 @@ class AsyncRunningStore(StoreClientState):
         self._subscriber: AsyncInvalidationSubscriber | None = None
 
     async def begin(self) -> None:
-        """Probe the state of all servers of the key-value store, and start this client's background tasks.
+        """Check the servers of the key-value store, and start this client's background tasks, such as replica repair.
 
-        Raise `Misuse` if the servers cannot be used together as a store.
+        Raise `Misuse` if the client is configured with the wrong servers, for example those of another store.
         """
         try:
             await self._maintainer.begin()
@@ -77,10 +77,13 @@ class AsyncRunningStore(StoreClientState):
             self._subscriber = self._subscriber or AsyncInvalidationSubscriber(self.servers, self.cache)
             self._subscriber.start()
 
-    # The following methods implement `StoreAccess`, the interface used by background repair and by data migration.
+    # The following methods implement `StoreAccess`, through which repair and rebalancing code reaches the
+    # servers of the key-value store.
 
     async def execute(self, operation: Operation[T]) -> T:
-        """Run a maintenance operation on the store's servers, and return its result."""
+        """Send the requests of ``operation``, such as a health check, to the servers of the key-value store. Return its
+        result. The timeout for background work applies.
+        """
         return await self.link.run(operation, monotonic() + BACKGROUND_S)
 
     async def sleep(self, delay_s: float) -> None:
@@ -88,7 +91,7 @@ class AsyncRunningStore(StoreClientState):
         await asyncio.sleep(max(0.0, delay_s))
 
     async def refresh_map(self) -> None:
-        """Load the latest list of the store's servers."""
+        """Reload the configuration of the key-value store, to learn of added or removed servers."""
         if self._client is not None:
             self.use_map(await map_cell.load(self._client.session, self.map.name))
 

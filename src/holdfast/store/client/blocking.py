@@ -94,7 +94,8 @@ class ShardedStore(StoreBase):
             fail_fast=fail_fast,
         )
         if isinstance(nodes, Client):
-            # This call only validates: it raises an error if the store's name is invalid or the engine is unsuitable.
+            # Called only for its checks. It raises an error if `name` is invalid, or if the lock server cannot hold the
+            # key-value store's configuration.
             map_cell.turnstile_of(nodes.capabilities, name)
             super().__init__(name, None, nodes, options)
         else:
@@ -355,7 +356,7 @@ class ShardedStore(StoreBase):
 
 
 def _run(running: RunningStore, operation: Callable[..., Operation[T]], *args: Any) -> T:
-    """Run an operation of the store, such as a read, within the store's timeout, and return its result."""
+    """Run one read or write on the key-value store, and return its result. The client's configured timeout applies."""
     if running.time.is_doubtful:
         drive(running.time.ask(running))
     link, until = running.link, monotonic() + running.options.within_s

@@ -56,11 +56,11 @@ class Restored(NamedTuple):
     """
 
     written: int = 0
-    # How many exported values were skipped because the store already had the same value.
+    # How many keys were not restored from the backup because they already had the same value.
     same: int = 0
-    # How many exported values were skipped because the store kept its own, different value.
+    # How many keys were not restored from the backup because their current, different value was kept.
     kept: int = 0
-    # How many exported values were skipped because they had already expired.
+    # How many keys were not restored from the backup because they had already expired.
     expired: int = 0
 
 
@@ -156,11 +156,11 @@ class Export:
 
     @property
     def done(self) -> bool:
-        """Whether the export has read all values."""
+        """Whether all keys to be exported have been read from the key-value store."""
         return self._scan.done and not self._keys
 
     async def next_items(self) -> list[StoredItem]:
-        """Read the next batch of keys and values from the store for this export. A batch may be empty."""
+        """Read the next batch of keys and values to export from the key-value store. A batch may be empty."""
         store = self._store
         if not self._keys:
             self._keys = [key for _, key in (await next_page(store, self._scan)).keys]
@@ -203,7 +203,7 @@ async def async_restore(store: BulkAccess, items: AsyncItems, rules: CopyRules) 
 
 
 class _BatchWriter:
-    """Collects exported values, and writes them into a store in batches."""
+    """A buffer that collects keys and values from a backup, and writes them to the key-value store in batches."""
 
     def __init__(self, store: BulkAccess, rules: CopyRules) -> None:
         self._store, self._rules = store, rules
@@ -212,9 +212,9 @@ class _BatchWriter:
         self._total = Restored()
 
     async def add(self, given: object) -> None:
-        """Queue one item of an export for writing back into the store. Write the whole batch once it is full.
+        """Add one item from a backup to the current batch. Once the batch is full, write it to the key-value store.
 
-        Raise `Misuse` if ``given`` is not a valid item, with a key, a value and an expiry time.
+        Raise `Misuse` unless ``given`` consists of a valid key, value and expiry time.
         """
         item = _checked(given)
         self._batch[item.key] = item
@@ -223,8 +223,8 @@ class _BatchWriter:
             await self.flush()
 
     async def flush(self) -> Restored:
-        """Write the collected values to the store. Return the counts for all batches so far: how many values were
-        written, and how many were skipped for each reason.
+        """Write the current batch of a backup to the key-value store. Return running totals of the keys that were
+        written, and of those skipped, for example because they had expired.
         """
         items, self._batch, self._size = self._batch.values(), {}, 0
         now_ms, node_ms = self._store.now_ms(), self._store.time.node_ms
@@ -263,10 +263,10 @@ async def delete_copies(
     Return how many were deleted.
 
     Only keys that start with ``prefix`` are considered. The function ``gone`` takes a batch of keys and returns
-    those that have disappeared.
+    those that have disappeared. With ``dry``, keys are counted but not deleted.
     """
-    # Only imported values may be deleted, so scan only those (`copied=True`). A key that an application has overwritten
-    # since the import must stay. With `dry`, keys are counted but not deleted.
+    # `copied=True` lists only keys whose value was imported from Redis. A key that an application has overwritten
+    # since then must not be deleted.
     scan, count = KeyScan(store, prefix, copied=True), 0
     while not scan.done:
         page = await next_page(store, scan)

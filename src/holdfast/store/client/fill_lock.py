@@ -43,14 +43,11 @@ _retry_at: weakref.WeakKeyDictionary[Client | AsyncClient, float] = weakref.Weak
 
 
 def _first_wait_s(client: Client | AsyncClient, wait_s: float) -> float | None:
-    """Return how many seconds to wait in the first attempt to take a lock, before computing a missing cache value.
-    None means "skip the lock".
+    """Return the timeout in seconds for the first attempt to take the lock that guards computing a missing cache value.
+    Return None to skip the lock.
 
-    - Normally, return `REACH_S`, a short time that is enough to reach the lock server. The caller's own timeout,
-      ``wait_s``, is the upper limit.
-    - While the lock server is known to be down, return None.
-    - Once every `RETRY_S` seconds of such an outage, return 0. That caller makes one quick attempt, to see
-      whether the server is back.
+    The timeout is normally `REACH_S`, capped at ``wait_s``. While the lock server is down, the lock is skipped. But
+    every `RETRY_S` seconds, one call returns 0, to test whether the server is back.
     """
     retry_at = _retry_at.get(client)
     if retry_at is None:
@@ -69,7 +66,7 @@ def _note(client: Client | AsyncClient, error: HoldfastError | None) -> None:
 
 
 class _Wait:
-    """The state of one caller's wait for another process that is computing the same missing value."""
+    """The state of a caller that had a cache miss, and is waiting for another process to compute the value."""
 
     def __init__(self, first_wait_s: float, wait_s: float) -> None:
         self._began = monotonic()
@@ -78,16 +75,15 @@ class _Wait:
         self.timeout_s = first_wait_s
 
     def goes_on(self, queue: Snapshot) -> bool:
-        """Return True to keep waiting for another process to compute a missing cache value,
-        or False to compute it here.
+        """Return whether to keep waiting for the process that holds the lock and is computing a missing cache value.
 
-        That process holds a lock while it computes. Call this method whenever an attempt to acquire the lock times out.
-        ``queue`` is a current snapshot of the lock's holders and waiters.
+        Give up when time runs out, or when the lock has passed to a new holder. Call this after each failed attempt to
+        acquire the lock. ``queue`` shows the lock's current holders and waiters.
         """
         now = monotonic()
         if now < self._began + self.timeout_s / 2:
-            # The last attempt to acquire the lock gave up long before its timeout. That happens only if the caller
-            # already holds the lock. Stop, because the caller would be waiting for itself.
+            # Acquiring a lock fails at once if the caller already holds it, and nothing else fails this early. So stop
+            # waiting: the caller would be waiting for itself.
             return False
         holder = max((claim.token for claim in queue.admitted), default=self._holder)
         if now >= self._until or self._holder not in (None, holder):
@@ -98,7 +94,7 @@ class _Wait:
 
 
 def _lock_name(store: str, key: Key) -> str:
-    """Return the name of the lock that a process holds while it computes the value of a key."""
+    """Return the name of the lock that lets only one process compute the value of ``key`` after a cache miss."""
     return f"store:{store}:fill:{xxh64(key_of(key), 0):016x}"
 
 
@@ -139,11 +135,11 @@ def _acquire(client: Client, name: str, wait_s: float) -> Lease | None:
 
 @contextlib.asynccontextmanager
 async def async_fill_lock(client: AsyncClient | None, store: str, key: Key, wait_s: float) -> AsyncGenerator[None]:
-    """Hold a distributed lock in an ``async with`` block that computes the missing value of ``key``, so that
-    only one process computes it.
+    """Hold a distributed lock during an ``async with`` block, so that only one process computes the value of
+    ``key`` after a cache miss.
 
-    The block runs without the lock if ``client`` is None, if the lock server does not answer, or if the lock cannot be
-    acquired within ``wait_s`` seconds.
+    The block runs without the lock if ``client`` is None, if the lock server does not answer, or after
+    waiting ``wait_s`` seconds.
     """
     lease = None if client is None else await _async_acquire(client, _lock_name(store, key), wait_s)
     try:

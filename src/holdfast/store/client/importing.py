@@ -30,17 +30,13 @@ class ImportProgress(NamedTuple):
 
 
 class ImportReport(NamedTuple):
-    """The result of importing a Redis server's keys into a store.
+    """The result of copying a live Redis server's keys into holdfast's key-value store. The copy takes several passes,
+    because keys may change meanwhile.
 
-    An import makes several passes over all keys, because they may change while it runs. ``first`` has the
-    counts of the first pass, and ``last`` those of the final pass. If ``last.written`` is not 0, values were
-    still changing at the end.
-
-    ``left_out`` describes the keys that were not copied. It maps each reason to the number of
-    such keys and a few examples.
-
-    ``deleted`` counts the imported keys that were deleted because the Redis server no longer has them. In a dry run, it
-    counts those that would be.
+    - ``first``, ``last``: the counts of the first and final pass. If ``last.written`` is not 0,
+      values were still changing.
+    - ``left_out``: for each reason why keys were not copied, their number and a few examples.
+    - ``deleted``: how many copies were deleted because Redis no longer has the original. A dry run only counts them.
     """
 
     first: Restored

@@ -24,11 +24,10 @@ from .state import StoreOptions
 
 class StoreBase(pickling.OneInProcess):
     """The base class of the synchronous (non-async) `ShardedStore`. It opens and closes the
-    connections to the store's servers.
+    connections to the store's servers, which all threads share.
     """
 
-    # All threads of the process share the connections. `map` is a fixed list of the store's servers. It is None if the
-    # list can change: the current list is then loaded from the central backend that `client` is connected to.
+    # `map` lists the servers of the key-value store. If it is None, the list is loaded through `client`.
 
     def __init__(self, name: str, map: StoreMap | None, client: Client | None, options: StoreOptions) -> None:
         self._name, self._map, self._client, self._options = name, map, client, options
@@ -49,7 +48,7 @@ class StoreBase(pickling.OneInProcess):
                     map = drive(map_cell.load(self._client.session, self._name))
                 assert map is not None
                 running = RunningStore(map, self._options, self._client)
-                if self._running is not None:  # a signal handler has opened the store meanwhile
+                if self._running is not None:  # a signal handler interrupted this call and connected first
                     running.close()
                     return self._running
                 self._running = running

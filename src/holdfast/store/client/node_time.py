@@ -21,7 +21,9 @@ well-synchronized clock worse.
 
 
 class NodeTime:
-    """The clock of a store's servers, as estimated by this client."""
+    """An estimate of the current time according to the servers of the key-value store. It follows
+    the median of their clocks.
+    """
 
     # `wall` is a function that returns this machine's wall-clock time in seconds since 1970, which may be wrong or
     # jump. `steady` returns the seconds on a monotonic clock.
@@ -45,15 +47,15 @@ class NodeTime:
         return node_ms / 1000 - self._ahead_s
 
     def node_ms(self, own_s: float) -> int:
-        """Convert a timestamp from this machine's clock to the clock of the store's servers. ``own_s`` is in seconds
-        since 1970, and the result is in milliseconds.
+        """Convert a local timestamp to server time, by adding the estimated clock offset. ``own_s`` is in seconds since
+        1970, and the result is in milliseconds.
         """
         return round((own_s + self._ahead_s) * 1000)
 
     @property
     def is_doubtful(self) -> bool:
-        """Return whether the estimate of the servers' time may be wrong, because this machine's clock has jumped since
-        it was last compared with theirs.
+        """Whether the local clock has jumped since it was last compared with the servers' clocks. If so, the measured
+        offset between them may be wrong.
         """
         return abs(self._wall() - self._steady() - self._set_at) > TOLERANCE_S
 
@@ -72,15 +74,13 @@ class NodeTime:
         ``times_ms`` maps servers to the times that they have just reported, in a request that took ``took_s`` seconds.
         Only the servers in ``nodes`` count.
         """
-        # `times_ms` maps each server to the time that it reported, and `took_s` is how long the request took. `nodes`
-        # lists the store's current servers; any others are ignored. The servers' time is estimated as the median of
-        # their clocks, so that a single wrong clock does no harm.
         steady_s = self._steady()
         self._set_at = own_s = self._wall() - steady_s
         told = {name: time_ms / 1000 - (steady_s - took_s) for name, time_ms in times_ms.items()}
         self._clocks = {name: clock for name, clock in {**self._clocks, **told}.items() if name in nodes}
         if not self._clocks:
             return
+        # Use the median of the servers' clocks, so that a single wrong clock does no harm.
         ahead_s = median_low(self._clocks.values()) - own_s
         if not ahead_s - took_s - TOLERANCE_S <= self._ahead_s <= ahead_s + TOLERANCE_S:
             self._ahead_s = ahead_s

@@ -21,11 +21,10 @@ from .running import RunningStore
 
 
 class CheckedServer(NamedTuple):
-    """What was found at the new URL of one of a store's servers.
+    """The result of checking a database server before its URL is changed in the configuration.
 
-    ``marker`` is the record that every server keeps about its own identity and state. ``moved`` says
-    whether the server's address differs from the old one. ``restarted`` says whether the server has
-    restarted since ``marker`` was written.
+    ``marker`` is the status record read from the server at the new URL. ``moved`` says whether the network address
+    changes. ``restarted`` says whether the server has restarted since it wrote ``marker``.
     """
 
     marker: NodeMarker
@@ -34,16 +33,13 @@ class CheckedServer(NamedTuple):
 
 
 async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -> dict[str, CheckedServer]:
-    """Check that servers of a store still have their data at their new URLs.
+    """Check the new URLs of some servers before they are saved in the key-value store's configuration. Return a
+    `CheckedServer` for each server name.
 
-    ``changed`` maps server names to the servers with their new URLs. ``map`` is the store's old configuration, and
-    ``access`` holds the connections.
+    ``changed`` has the servers with their new URLs, and ``map`` is the old configuration.
 
-    Return a `CheckedServer` for each name. It says whether the server has a new address, and whether it was restarted.
-
-    Raise `Unavailable` if a server does not answer. Raise `Misuse` if a new URL leads to an empty server or
-    to the wrong one. Also raise `Misuse` if a different server is still running at the old URL, because
-    clients could then write to both.
+    Raise `Unavailable` if a server does not answer. Raise `Misuse` if a new URL leads to an empty or wrong server. Also
+    raise it if a different server still runs at the old URL, because clients could then write to both.
     """
     moved = {name for name, server in changed.items() if address(server.url) != address(map.servers[name].url)}
     before = await _running_servers(access, map, moved)
@@ -66,20 +62,18 @@ async def check_servers(access: RunningStore, map: StoreMap, changed: Servers) -
 
 
 async def adopt_servers(access: RunningStore, map: StoreMap, checked: Mapping[str, CheckedServer]) -> None:
-    """Tell all servers of a store that some of their URLs have changed. If a server at a new address may have missed
-    writes, mark it as needing repair.
+    """Announce the key-value store's new configuration, ``map``, to all its servers after
+    some server URLs were changed.
 
-    ``access`` holds the connections, and ``map`` is the updated list of servers.
-
-    ``checked`` is the result of `check_servers`. It says which servers were restarted, and which have a new address
-    rather than, say, just a new password.
+    A server that was moved to another address may have missed writes during the move. If so, flag it for repair.
+    ``checked``, the result of `check_servers`, says which servers were moved.
     """
     access.use_map(map)
-    # Every write request carries the version number of the server list, in `map.origin`. So send each server a write
-    # with no records. The servers remember the number, and report it to clients that still use the old list.
+    # Tell every server that the configuration has a new version, so that it can alert clients that use the old one. An
+    # empty write does this, because every write carries the version in `map.origin`.
     await access.execute(send_all({name: [WriteRecords(map.origin, [])] for name in map.servers}))
-    # The data may have been copied to the new address while clients were still writing to the old server. The copy
-    # could lack those writes, so mark the new server as needing repair.
+    # When a server is moved to a new address, its data may be copied while clients still write to the original. The
+    # copy could lack those writes, so flag the moved server for repair.
     for name, server in checked.items():
         if server.moved and not server.restarted and server.marker.state == SERVING:
             await fall_behind(access, map, name, server.marker.incarnation)

@@ -120,9 +120,10 @@ class StoreOperations:
         return self._registers.check_quorums(until)
 
     def set(self, until: float, key: Key, value: bytes, ttl_s: float | None) -> Operation[WriteStamp]:
-        """Return an operation that stores ``value`` under ``key``, and whose result is the value's new version.
+        """Return a generator that yields the requests needed to store ``value`` under ``key``. Its final result
+        is the value's new version.
 
-        The value expires after ``ttl_s`` seconds, or never if that is None. ``until`` is the operation's deadline.
+        The value expires after ``ttl_s`` seconds, or never if that is None. ``until`` is the deadline for the write.
         """
         return self._registers.set(self._item(key, value, ttl_s), until)
 
@@ -340,8 +341,9 @@ class CachedOperations(StoreOperations):
 
         ``until`` is the deadline for the write. ``ttl_s`` is how long the value lives, or "keep" to leave
         its expiry time unchanged.
+
+        If ``version`` is None, write only if the key does not exist.
         """
-        # A `version` of None means that the key must have no value.
         return self._then_drop((key,), super().cas(until, key, value, version, ttl_s))
 
     def _then_drop(self, keys: Iterable[K], operation: Operation[T]) -> Operation[T]:

@@ -86,8 +86,8 @@ class RedisSource:
         return [key for key, kind in zip(keys, kinds, strict=True) if kind != b"string"]
 
     def unread(self) -> list[str]:
-        """Return warnings about keys that will not be read from this Redis server: those in its other databases, and
-        those on other nodes of its cluster.
+        """Return warnings about keys that an import from this Redis server will miss. An import covers only one
+        database, and only one node of a Redis Cluster.
         """
         try:
             info = b"".join(self._ask([pack("INFO", "keyspace"), pack("INFO", "cluster")])).decode()
@@ -111,10 +111,10 @@ class RedisSource:
             self._connection.close()
 
     def _read(self, keys: Sequence[bytes], page: SourcePage) -> int:
-        """Read the values of ``keys`` from the Redis server, and add them to the result ``page``. Return
+        """Read the values of ``keys`` from the Redis server, and append them to ``page.items``. Return
         their total size in bytes.
 
-        Keys that cannot be imported are added to ``page.left_out``, each with the reason.
+        Unsupported keys, such as lists or oversized values, go into ``page.left_out`` with the reason.
         """
         page.left_out.extend((key, OWN) for key in keys if key.startswith(CHANNELS.encode()))
         keys = [key for key in keys if not key.startswith(CHANNELS.encode())]

@@ -33,7 +33,7 @@ END_S = 1.0
 
 
 class RunningStore(StoreClientState):
-    """The connections and background threads behind a `ShardedStore` of the blocking (non-async) API."""
+    """The connections and background threads that a synchronous client of the key-value store has in one process."""
 
     # This object and its threads hold no reference to the user's store object, so that the
     # latter can be garbage-collected.
@@ -47,7 +47,7 @@ class RunningStore(StoreClientState):
         founds: bool = True,
         checks: bool = True,
     ) -> None:
-        """Connect to the servers of a store."""
+        """Connect to the servers of the key-value store whose configuration is ``map``."""
         # If `founds` is true, this client may initialize a new store on empty servers. If `checks` is true, it checks
         # the servers at startup, and may write to them to fix small problems.
         super().__init__(map, options, asynchronous=False)
@@ -73,8 +73,9 @@ class RunningStore(StoreClientState):
     def _check_nodes(self) -> None:
         """Probe all servers of the key-value store when this client connects. Also make quick fixes, such as flagging a
         server for repair if it has missed writes.
+
+        Raise `Misuse` if the client is configured with the wrong servers, for example those of another store.
         """
-        # Raises `Misuse` if the servers cannot be used for this store, for example because they belong to another one.
         try:
             drive(self._maintainer.begin())
         except HoldfastError as error:
@@ -104,7 +105,9 @@ class RunningStore(StoreClientState):
     # migration reach the servers.
 
     async def execute(self, operation: Operation[T]) -> T:
-        """Run a maintenance operation on the store's servers, and return its result."""
+        """Send the requests of ``operation``, such as a health check, to the servers of the key-value store. Return its
+        result. The timeout for background work applies.
+        """
         try:
             return self.link.run(operation, monotonic() + BACKGROUND_S)
         except Misuse as error:

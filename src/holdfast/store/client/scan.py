@@ -43,13 +43,13 @@ class KeyPage(NamedTuple):
 
 
 class ScanContext(Protocol):
-    """The interface that a scan of all keys needs from a store's client: the list of servers, their health, and the
-    current time on their clocks.
+    """What a key scan needs from a client of the key-value store. It needs to know the servers and their health, and
+    the current time to skip expired keys.
     """
 
     @property
     def map(self) -> StoreMap:
-        """The latest list of the store's servers."""
+        """The current configuration of the key-value store, including its list of servers."""
         ...
 
     @property
@@ -72,11 +72,12 @@ class KeyScan:
         self._context, self._prefix, self._copied = context, prefix, copied
         self._map = context.map
         self._failed: dict[str, Exception] = {}
-        # Each pair has a node that still has to be scanned, and the partitions whose keys are to be read from it.
+        # The servers whose keys have yet to be listed. Each comes with the numbers of the partitions
+        # (groups of keys) to list from it.
         self._reads: list[tuple[str, set[int]]] = []
         self._cursor = 0
-        # These are the keys whose replicas disagreed, and which the scan has already resolved. It skips them when it
-        # finds them again on other nodes.
+        # Keys whose replicas had different versions. Each was handled when it was first seen, and is skipped when it
+        # turns up on another server.
         self._decided: set[RecordKey] = set()
         self._plan(range(self._map.partitions))
 
@@ -86,9 +87,9 @@ class KeyScan:
         return not self._reads
 
     def next_page(self) -> Operation[KeyPage]:
-        """Read the next page of this scan of the store's keys. The page may be empty.
+        """Fetch the next page of keys from the replicated key-value store. The page may be empty.
 
-        Raise `Unavailable` if too few nodes answer to be sure that no key is missed.
+        Raise `Unavailable` if so many servers are down that some keys could be missed.
         """
         name, partitions = self._reads[0]
         try:
@@ -102,8 +103,8 @@ class KeyScan:
         except NodeFailed as error:
             return KeyPage([], self._fail(error))
         if self._context.map is not self._map:
-            # The store's list of nodes changed during the read, so this node may have dropped keys before it answered.
-            # Discard the page so that it is read again.
+            # Servers were added or removed while these keys were being listed. Some keys may have moved off this server
+            # before it answered, so discard its answer and read again.
             return KeyPage([], self._moved_away())
         self._cursor = page.cursor
         if not page.cursor:
@@ -111,16 +112,12 @@ class KeyScan:
         return KeyPage(self._listed(found, later))
 
     def _listed(self, found: Mapping[RecordKey, Record], later: Mapping[RecordKey, list[Record]]) -> list[RecordKey]:
-        """Return which keys to report from ``found``, a page of records that a scan has read from one server. Deleted
-        and expired keys are left out.
+        """Filter ``found``, a page of keys from one server, so that a scan of all replicas reports each key only once.
+        Deleted and expired keys are left out.
 
-        Each key is stored on several servers, but must be reported only once. ``later`` has each key's records on the
-        servers that the scan has yet to visit. There are three cases:
-
-        - The key has no later server. Report it now.
-        - All later servers have the same version as this server. Skip the key, because the scan will meet it again.
-        - The versions differ. Report the key now if its newest version has a value. Remember the key, so that the
-          scan ignores it from now on.
+        ``later`` has the same keys' records on the servers that are still to be scanned. If all versions
+        of a key agree, the last server reports it. If they differ, the newest version is used now, and the
+        key is ignored from then on.
         """
         now_ms, keys = self._context.now_ms(), list[RecordKey]()
         for key, head in found.items():
@@ -134,7 +131,7 @@ class KeyScan:
                 keys.append(key)
         return keys
 
-    # The following methods choose the nodes from which the scan reads each partition.
+    # The following methods choose which replicas to read when listing all keys of the key-value store.
 
     def _plan(self, partitions: Iterable[int]) -> None:
         map, health = self._map, self._context.health
@@ -194,10 +191,10 @@ class KeyScan:
         return page  # type: ignore[no-any-return]
 
     def _found_later(self, found: Mapping[RecordKey, Record]) -> Operation[dict[RecordKey, list[Record]]]:
-        """Look up the keys in ``found`` on the servers that this scan has yet to visit. The scan needs to know whether
-        it will meet a key again, to avoid reporting that key twice.
+        """Look up ``found``, a page of keys from one server, on the replicas that are still to be scanned. This helps
+        to avoid listing a key twice.
 
-        Return a dict that maps each key to its records on those servers. The records have metadata only, and no values.
+        Return a dict from each key to its records on those replicas. The records have metadata only, and no values.
         """
         asked: defaultdict[str, list[RecordKey]] = defaultdict(list)
         for name, partitions in self._reads[1:]:

@@ -76,8 +76,6 @@ class SingleFlight:
 
         Other threads wait to enter the ``with`` block, for at most ``wait_s`` seconds.
         """
-        # Wait for the key's lock, but compute the value without it after `wait_s` seconds. Also go ahead without it if
-        # another thread's computation has raised an error, so that threads do not queue up just to fail in turn.
         data = key_of(key)
         with self._guard:
             found = self._locks.checkout(data, threading.RLock)
@@ -86,6 +84,8 @@ class SingleFlight:
             while not acquired:
                 left_s = until - monotonic()
                 acquired = found.lock.acquire(timeout=min(max(0.0, left_s), RECHECK_S))
+                # Go on without the lock if time is up, or if a lock holder has raised an error. The waiting threads
+                # would probably hit the same error, and should not have to queue for it.
                 if left_s <= RECHECK_S or found.failures > failures:
                     break
             yield
@@ -107,11 +107,11 @@ class AsyncSingleFlight:
 
     @contextlib.asynccontextmanager
     async def enter(self, key: Key, wait_s: float) -> AsyncGenerator[None]:
-        """Return an async context manager in which to compute the missing value of ``key``. Other tasks that enter it
-        for the same key wait their turn, for at most ``wait_s`` seconds.
+        """Return an async context manager that lets only one task at a time compute the value of
+        ``key`` after a cache miss.
+
+        Other tasks wait to enter the block, for at most ``wait_s`` seconds.
         """
-        # A task stops waiting for the key's lock after `wait_s` seconds, and computes the value anyway. It also stops
-        # waiting if another task's computation has failed. Otherwise tasks could queue up just to fail in turn.
         data = key_of(key)
         found = self._locks.checkout(data, asyncio.Lock)
         acquired, failures, until = False, found.failures, monotonic() + wait_s
@@ -121,6 +121,8 @@ class AsyncSingleFlight:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(min(left_s, RECHECK_S)):
                         acquired = await found.lock.acquire()
+                # Go on without the lock if time is up, or if a lock holder has raised an error. The waiting tasks
+                # would probably hit the same error, and should not have to queue for it.
                 if left_s <= RECHECK_S or found.failures > failures:
                     break
             yield

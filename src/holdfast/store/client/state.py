@@ -90,7 +90,9 @@ class StoreClientState:
         return monotonic()
 
     def now_ms(self) -> int:
-        """Return the time in milliseconds since 1970, by the clocks of the store's servers."""
+        """Return the current time in milliseconds since 1970, corrected for the offset between this machine's
+        clock and the servers' clocks.
+        """
         return self.time.now_ms()
 
     def random(self) -> float:
@@ -98,8 +100,10 @@ class StoreClientState:
         return random.random()
 
     def use_map(self, map: StoreMap) -> None:
-        """Replace the list of the store's servers by a newer one."""
-        # Raises `Misuse` if `map` belongs to a different store than the one that this client uses.
+        """Switch this client to ``map``, a newer configuration of the key-value store.
+
+        Raise `Misuse` if the configuration belongs to a different store.
+        """
         present = self.registers.map
         if map.store != present.store:
             raise Misuse(
@@ -113,8 +117,8 @@ class StoreClientState:
                 self.cache.clear()
 
     def add_servers(self, servers: Servers) -> None:
-        """Let this client connect to ``servers``, although they are not part of the store yet. This lasts until the
-        client loads a new configuration of the store.
+        """Let this client connect to ``servers`` before they are added to the key-value store's configuration, for
+        example to check them. This lasts until the client loads a new configuration.
         """
         self.servers.update({**self.map.servers, **servers})
 

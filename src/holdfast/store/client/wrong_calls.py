@@ -118,15 +118,15 @@ def explained(kind: C) -> C:
     """Decorate the class ``kind`` so that calling one of its public methods with the wrong arguments raises `Misuse`,
     with an example of a correct call.
     """
-    # Users may also try dict syntax (``store[key]``) or method names from other client libraries. The class
-    # gets stubs for these, which raise an error that shows the correct call. The stubs are added at run time,
-    # so type checkers do not see them.
     for name, method in list(vars(kind).items()):
         if name == "__init__":
-            # Keep the passwords in node URLs out of error reports.
+            # The constructor gets server URLs, which may contain passwords. `hide_variables` drops the traceback of its
+            # errors, so error trackers cannot show those URLs.
             setattr(kind, name, hide_variables(_explained(method)))
         elif inspect.isfunction(method) and not name.startswith("_"):
             setattr(kind, name, _explained(method))
+    # Make dict syntax such as `store[key]`, and method names from other libraries, raise an error that shows the
+    # correct call. These stubs are added at run time to hide them from type checkers.
     for name, (written, right) in _SYNTAX.items():
         setattr(kind, name, _refusal(name, f"a store is not a dict: instead of {written} use {right}"))
     kind.__bool__ = _is_true

@@ -38,7 +38,7 @@ class CachedValue(NamedTuple):
 
 
 class ValueCache:
-    """A cache for values of a store, shared by all threads of a client."""
+    """An in-process cache of values read from the replicated key-value store. All threads of a client share it."""
 
     # Each value is kept for up to `most_s` seconds.
 
@@ -68,9 +68,8 @@ class ValueCache:
 
         The ticket becomes invalid if the key is written meanwhile. That keeps `end_read` from caching a stale value.
         """
-        # Caching is safe only if this client will hear of every later write to the key. So do not cache if a
-        # write could bypass all servers that notify this client (`_reporting`). Do not cache a key that is
-        # moving between servers, either.
+        # A cached value is dropped when a replica reports a write to its key. So cache only if every write quorum
+        # includes a replica that reports to this client. Never cache a key that is moving between servers.
         (names, *others) = map.sets(map.partition(key))
         if others or sum(name in self._reporting for name in names) <= len(names) - map.write:
             return None
@@ -86,12 +85,13 @@ class ValueCache:
         ``ticket`` is the object that `begin_read` returned for this read. ``record`` is None if the read failed.
         """
         with self._lock:
-            # A write to the key removes the ticket from `_reads`. So without the ticket, the value may be stale.
+            # `_reads` tracks the reads in progress, and a write to a key removes its entry. If this read's entry is
+            # gone, its result may be stale, so do not cache it.
             if self._reads.get(key) is not ticket:
                 return
             del self._reads[key]
             if record is None or record.value is None:
-                # A missing value is not cached, because another client may be computing the value right now.
+                # Do not cache the absence of a value. Another client may be about to store one.
                 return
             self._values.pop(key, None)
             self._values[key] = CachedValue(record.value, self._now() + self._most_s, record.expires_ms)
@@ -116,14 +116,14 @@ class ValueCache:
             self._reads.clear()
 
     def subscribed(self, name: str) -> None:
-        """Record that this client now receives invalidation messages from the server ``name``, which
-        report the keys written there.
+        """Record that the Redis server ``name`` now notifies this client of changed keys, so that their
+        cached values can be dropped.
         """
         self._reporting.add(name)
 
     def unsubscribed(self, name: str) -> None:
-        """Record that the server ``name`` has stopped telling this client which keys are written. Clear the whole
-        cache, since its values could now become stale unnoticed.
+        """Clear this client-side cache, because the Redis server ``name`` has stopped sending invalidation messages.
+        Cached values could otherwise go stale unnoticed.
         """
         self._reporting.discard(name)
         self.clear()
@@ -131,9 +131,9 @@ class ValueCache:
     def receive(self, reply: Any, prefix: bytes) -> None:
         """Handle an invalidation message from a Redis server: remove the keys that it reports
         as changed from this cache.
+
+        ``reply`` is the message. Redis keys that do not start with ``prefix`` are ignored.
         """
-        # `reply` is an invalidation message from Redis. `prefix` is the prefix that all of this
-        # store's keys have in Redis.
         if not _is_list(reply) or reply[0] != b"message":
             return
         keys: list[bytes] | None = reply[2]

@@ -72,10 +72,12 @@ _Placed = dict[int, tuple[Sets, tuple[str, ...]]]
 class StoreMap:
     """The configuration of a replicated key-value store: its servers, and which of them keep each key.
 
-    ``store`` is the ID by which the servers recognize the store. Each key is kept on ``replicas`` servers, of which
-    ``write`` must confirm a write and ``read`` must answer a read. ``epoch`` is a version number that rises whenever
-    the list of servers changes. During such a change, ``after`` is the new list, and ``done`` contains the partitions
-    (groups of keys) that have already moved.
+    - ``store``: the store's unique ID.
+    - ``replicas``: how many servers keep each key.
+    - ``write``, ``read``: the quorum sizes for writes and reads.
+    - ``epoch``: a version number that rises whenever the list of servers changes.
+    - ``after``: the future list of servers, while data is being migrated to it.
+    - ``done``: the partitions (groups of keys) that have already been migrated.
     """
 
     name: str
@@ -141,8 +143,8 @@ class StoreMap:
     ) -> Self:
         """Return the configuration of a key-value store with a fixed list of servers.
 
-        The store's id is a hash of the arguments, so clients that pass the same arguments share one store. Each server
-        remembers the id, and refuses clients that come with a different one.
+        All clients of the store must pass the same arguments. A hash of these serves as the store's ID, and servers
+        refuse clients with a different ID.
         """
         servers = servers_of(nodes)
         map = cls(name, "", servers, replicas, write, read, partitions)
@@ -151,8 +153,8 @@ class StoreMap:
 
     @property
     def is_static(self) -> bool:
-        """Whether the store's list of servers is hard-coded in the application. Otherwise it is saved on a lock
-        backend, where it can be changed.
+        """Whether the key-value store's list of servers is hard-coded in the application. If not, clients load the list
+        from a central place, and it can be changed.
         """
         return self.store.startswith(_STATIC) and not self.in_cell
 
@@ -170,7 +172,7 @@ class StoreMap:
 
     @property
     def moving(self) -> bool:
-        """Whether the store's data are moving to new servers."""
+        """Whether the key-value store is migrating data because servers are being added or removed."""
         return self.after is not None
 
     @property
@@ -246,8 +248,8 @@ class StoreMap:
         return replace(self, done=self.done.union(partitions))
 
     def finished(self) -> StoreMap:
-        """Return the store map (list of servers) that applies once the ongoing change of servers is
-        complete and all data has moved.
+        """Return the configuration that the key-value store will have once its current data migration is complete. If
+        no data is migrating, return this configuration.
         """
         if self.after is None:
             return self
@@ -267,8 +269,8 @@ class StoreMap:
                 name: Server(urls.get(name, server.url), server.weight, server.zone) for name, server in servers.items()
             }
 
-        # `epoch` is the version number of the server list. Do not increment it if the list is hard-coded in the
-        # application, because clients would then have nowhere to load the newer version from.
+        # A higher version number (`epoch`) tells other clients to reload the list of servers. They cannot reload a list
+        # that is hard-coded in the application, so such a list keeps its number.
         epoch = self.epoch if self.is_static else self.epoch + 1
         after = None if self.after is None else changed(self.after)
         return replace(self, epoch=epoch, nodes=changed(self.nodes), after=after)

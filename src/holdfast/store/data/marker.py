@@ -39,7 +39,9 @@ writer still relies on that. The write may not have reached the other replicas y
 
 
 class NodeMarker(NamedTuple):
-    """A record on each server of a store: which store it belongs to, and whether the server has all its data."""
+    """A status record that each server of a replicated key-value store keeps about itself. It says which store the
+    server belongs to, and whether the server is missing any data.
+    """
 
     store: str
     epoch: int
@@ -66,7 +68,7 @@ class NodeMarker(NamedTuple):
     """
 
     def pack(self) -> bytes:
-        """Serialize this status record to the bytes that are stored on the server."""
+        """Serialize this record of a server's status to bytes, for storage on that server."""
         text = f"{self.store} {self.epoch} {self.state} {self.incarnation} {self.run_id} {self.compared_ms}"
         return b" ".join((LAYOUT, text.encode()))
 
@@ -81,11 +83,11 @@ class NodeMarker(NamedTuple):
 
     @property
     def began_as(self) -> str:
-        """Why this server last had to start out empty.
+        """The reason why this database server last joined its cluster without any data.
 
-        - `NEW`: it was a new server.
-        - `RETURNED`: it had lost data.
-        - `STALE`: it had been unreachable for too long, so its old data had to be discarded.
+        - `NEW`: it was joining for the first time.
+        - `RETURNED`: it came back after losing its data.
+        - `STALE`: it had been unreachable for so long that its old data was discarded.
         """
         return self.incarnation.split("-")[1]
 
@@ -122,10 +124,9 @@ def new_incarnation(node: str, began_as: str, random_id: str) -> str:
 
 
 def belongs_elsewhere(store: str) -> str:
-    """Return an error text which says that a server holds the data of a different store, named
-    ``store``, and what to do about it.
+    """Return an error message for a server that already belongs to a different key-value store, named ``store``.
 
-    The text has no subject, so the caller must put the server's name in front of it.
+    The message begins with "keeps the data of", so the caller must put the server's name in front.
     """
     return (
         f"keeps the data of another store, {store}. A store with a different node list or different settings "

@@ -65,8 +65,8 @@ class WriteStamp(NamedTuple):
 
     @property
     def is_copy(self) -> bool:
-        """Whether this version marks its value as copied into the store by an import,
-        rather than written by a client.
+        """Whether the value that has this version number came from a bulk import, such as a restored backup, rather
+        than from an ordinary write.
         """
         return self.writer < COPY_WRITERS
 
@@ -75,21 +75,19 @@ NONE = WriteStamp(0, 0, 0)
 
 
 def client_writer(random: float) -> int:
-    """Return a writer ID for an ordinary write by a client. The ID is the last part of a value's version number, and
-    breaks ties between concurrent writes.
+    """Return a tie-breaker ID for an ordinary write, given a random number from 0 to 1. The ID decides between
+    concurrent writes of the same key.
 
-    ``random``, a number from 0 to 1, selects the ID. IDs below `COPY_WRITERS` are never returned, because they are
-    reserved for imported values.
+    The result is at least `COPY_WRITERS`, because lower IDs are reserved for bulk imports.
     """
     return COPY_WRITERS + int(random * (MOST - COPY_WRITERS))
 
 
 def copy_writer(random: float) -> int:
-    """Return a writer ID for a value that is copied into the store by an import. ``random`` is a
-    random number from 0 to 1.
+    """Return a tie-breaker ID for a write made by a bulk import, given a random number from 0 to 1. The ID decides
+    between concurrent writes of the same key.
 
-    Every value's version ends with a writer ID. IDs below `COPY_WRITERS` are reserved for imports, and this
-    function picks one of those.
+    The result is below `COPY_WRITERS`, so imported values can later be recognized by their ID.
     """
     return int(random * COPY_WRITERS)
 
@@ -118,8 +116,8 @@ class Record(NamedTuple):
     def highest(self) -> WriteStamp:
         """The version that a new write of this key has to exceed.
 
-        Usually this is the version of the stored value. But the server may have promised to refuse all writes below
-        some higher version. The result is then that higher version.
+        Usually this is the stored value's version. It is higher if a client has reserved a higher version, as a
+        compare-and-set does before it writes.
         """
         return max(self.stamp, self.fence)
 
@@ -136,8 +134,8 @@ class Record(NamedTuple):
 
     def kept_until_ms(self, now_ms: int) -> int:
         """Return when a server may delete this record, in milliseconds since 1970 (0 for never)."""
-        # An expired or deleted record is kept for a grace period, `GRACE_MS`. The period starts at `expires_ms`, or now
-        # if that time has passed. So a client with a wrong clock cannot cut the period short.
+        # Keep expired values and tombstones for a grace period. Never start that period in the past, because
+        # `expires_ms` may come from a client whose clock is behind.
         if not self.expires_ms and self.value is not None:
             return 0
         return max(self.expires_ms, now_ms) + GRACE_MS
@@ -163,12 +161,14 @@ class RecordKey(NamedTuple):
 
 
 def stored_key(key: RecordKey) -> bytes:
-    """Return the form of ``key`` that is used on a server: its partition number in hex, a colon, and the key itself."""
+    """Encode ``key`` for storage in the key-value store, as in ``002a:name``. The hex prefix is the number of the
+    partition that the key hashes to.
+    """
     return b"%04x:%b" % key
 
 
 def record_key(stored: bytes) -> RecordKey:
-    """Parse the key under which a server stores a record into the record's partition number and the user's key."""
+    """Split a stored key such as ``002a:name`` into its hex prefix, a partition number, and the user's key."""
     if stored[4:5] != b":":
         raise Misuse(
             f"cannot read the key {stored[:40]!r} on a node of the store: another release of holdfast stored "
@@ -182,7 +182,11 @@ ABSENT = Record(NONE, None)
 
 
 def unpack(data: bytes | None) -> Record:
-    """Parse the stored record of a key. Raise `Misuse` if the format is unknown."""
+    """Parse the bytes that a server of the key-value store keeps for one key: the value, its
+    version and its expiry time.
+
+    Raise `Misuse` if the format is unknown.
+    """
     if not data:
         return ABSENT
     if data[0] != LAYOUT:
@@ -217,11 +221,10 @@ def raise_other_layout(data: bytes) -> NoReturn:
 
 
 def highest_stamp(records: Iterable[Record], least: WriteStamp = NONE) -> WriteStamp:
-    """Return the highest version (`WriteStamp`) in ``records``, the replicas' copies of one key. The
-    result is at least ``least``.
+    """Return the version that the next write of a key has to exceed. ``records`` are the key's
+    copies on several replicas.
 
-    A record may set a minimum version for future writes. Those minimums are included, because the next
-    write has to exceed them too.
+    The result is the highest version that any replica has stored or reserved. It is never lower than ``least``.
     """
     return max(least, *[record.highest for record in records])
 
@@ -241,14 +244,14 @@ The minimum never goes down, so sending the same write again cannot help.
 
 
 def accept(stored: Record, new: Record) -> tuple[str, Record]:
-    """Decide whether a server of the key-value store accepts the write ``new``. ``stored`` is the record that the
-    server currently has for the same key.
+    """Decide whether a server of the key-value store accepts the write ``new``, given its current record
+    ``stored`` for the same key.
 
-    Return the reply for the writer, and the record that the server must keep. The reply is one of:
+    Return the reply, and the record that the server must keep. The reply is one of:
 
     - `KEPT`: the write is stored.
-    - `FENCED`: the write is refused, because the server has promised to accept only higher versions.
-    - `NEWER`: the server already has a newer value.
+    - `FENCED`: the write is refused. A client has set a minimum version for this key, and the write is below it.
+    - `NEWER`: the write is allowed, but the server already has a newer value and keeps that.
     """
     if new.stamp == stored.stamp:
         return KEPT, stored._replace(fence=max(stored.fence, new.fence))
@@ -266,7 +269,7 @@ def promise(stored: Record, fence: WriteStamp) -> tuple[str, Record]:
     Return the answer, and the record that the server must keep. The answer is `KEPT` for yes and `FENCED` for no.
     """
     if fence == stored.fence and stored.stamp <= fence:
-        # The server has already made this very promise, so it agrees again.
+        # This repeats a Paxos prepare request that the server has already granted, so grant it again.
         return KEPT, stored
     if fence <= stored.highest:
         return FENCED, stored

@@ -15,9 +15,10 @@ T = TypeVar("T")
 
 
 class RequestOrigin(NamedTuple):
-    """The store that a request is for, and the version of the sender's list of servers.
+    """A header that a client sends with its requests to a key-value store: the store's ID, and the version of
+    the client's configuration.
 
-    A server refuses requests for another store, and those of clients with an outdated list.
+    A server refuses the request if it belongs to another store, or if the configuration is outdated.
     """
 
     store: str
@@ -45,8 +46,8 @@ class RecordsReply(NamedTuple):
 
 
 class ReadValues(NamedTuple):
-    """A bulk read request to one server of the store. To save time, the records in its reply are left
-    unparsed until they are needed.
+    """A request to read many keys from one server of the key-value store. To save time, the reply is left as
+    raw bytes until it is needed.
     """
 
     # Each item of `keys` is a tuple of the key's partition number and the key itself.
@@ -57,8 +58,8 @@ class ReadValues(NamedTuple):
 class ValuesReply(NamedTuple):
     """A server's reply to a read of many keys, with the stored records still as raw bytes."""
 
-    # `marker` is the raw status record that the server keeps about itself, or None if the server
-    # is new or has lost its data.
+    # `marker` holds the replying server's status as raw bytes, such as whether its data is complete. It is None if the
+    # server is new or has lost its data.
 
     marker: bytes | None
     records: Sequence[bytes | None]
@@ -67,9 +68,9 @@ class ValuesReply(NamedTuple):
 class WriteRecords(NamedTuple):
     """A request to a server to write the values of some keys."""
 
-    # Which store the request is for, and which version of that store's server list the sender uses.
+    # The ID of the key-value store to write to, and the version of the sender's configuration.
     origin: RequestOrigin
-    # The keys and values to write. This is empty if the request only announces a new version of the server list.
+    # The keys and values to write. A client may send none, just to tell the server about a new configuration version.
     records: Sequence[tuple[RecordKey, Record]]
 
 
@@ -78,18 +79,17 @@ class WriteReply(NamedTuple):
 
     # The state of the replying server: SERVING (up to date), BEHIND (missed writes) or EMPTY (lost its data).
     state: str
-    # One outcome per value. `KEPT` means stored. `NEWER` means that the server already has a newer value, but the
-    # reply still counts towards the write's quorum. `FENCED` means refused, because the server has promised to
-    # accept only higher versions.
+    # The outcome for each key in the write request. `KEPT`: stored. `NEWER`: already superseded, which counts as
+    # success. `FENCED`: refused, because its version is below the key's minimum.
     outcomes: Sequence[str]
-    # One item per value. If the server did not store the value, the item is the highest version that it has seen for
-    # that key. Otherwise the item is None.
+    # For each key in the write request: None if the server stored the value, or else the highest version
+    # that it has seen for that key.
     highest: Sequence[WriteStamp | None]
 
 
 class RaiseFence(NamedTuple):
-    """A request that sets a minimum version for writes to ``key``. From then on, the server refuses any write whose
-    version is below ``fence``.
+    """A request that tells a server of the key-value store to refuse outdated writes to ``key`` from now on. ``fence``
+    is the lowest version number that a write may have.
     """
 
     origin: RequestOrigin
@@ -98,16 +98,17 @@ class RaiseFence(NamedTuple):
 
 
 class FenceReply(NamedTuple):
-    """A server's reply to `RaiseFence`, which asks it to refuse writes to a key below a given version.
+    """A server's reply to a request to set a minimum version for future writes of a key.
 
     The reply says whether the server agreed, and includes its current record of the key.
     """
 
     state: str
-    # The client asked the server to refuse writes to a key below some version. `KEPT` means that the server agrees.
-    # `FENCED` means that it declines, because it has already seen a higher version.
+    # Whether the server has set the requested minimum version for writes to the key. `KEPT` means yes. `FENCED` means
+    # no, because it has already seen a higher version.
     outcome: str
-    # What the server has stored for the key. The value is left out if the server declined the request.
+    # The server's current record of the key, with its version and value. If `outcome` is
+    # `FENCED`, the value is omitted.
     record: Record
 
 
@@ -132,9 +133,10 @@ keeps asking until there is room.
 
 
 class EndTurn(NamedTuple):
-    """A request that removes ``client`` from a server's queue of clients that take turns to update ``key``.
+    """A request to remove ``client`` from the queue for ``key``. Clients that want to update the same key queue up
+    on a server, and take turns.
 
-    The reply says whether that client was first in the queue.
+    The reply says whether the client was first in the queue.
     """
 
     key: RecordKey
@@ -164,10 +166,8 @@ further missed writes are restored by replica repair.
 class ProbeNode(NamedTuple):
     """A health probe for one server of a store. It asks for the server's state, such as whether it has all its data."""
 
-    # `settings` says whether to ask for the eviction policy as well. That doubles the time that a Redis
-    # server spends on the probe.
-
     origin: RequestOrigin
+    # Whether to include the Redis server's eviction policy in the health check. That doubles the server's time for it.
     settings: bool = True
 
 
@@ -176,22 +176,23 @@ class ProbeReply(NamedTuple):
     its data and accepts writes.
     """
 
-    # Each server keeps a record of which store it belongs to, and whether it has all its data. These are the raw bytes
-    # of that record, or None if the server has none.
+    # The server's status as raw bytes: which key-value store it belongs to, and whether it is missing data. None if the
+    # server is new or was wiped.
     marker: bytes | None
     # This server may be holding writes that other servers missed, to be delivered later (hinted handoff). These are the
     # names of those other servers.
     hinted: Sequence[str]
     # The time on the server's clock.
     now_ms: int
-    # The ID of the server process, used to detect restarts. A server that loses no data in a restart always reports
-    # the constant `SYNCED` instead.
+    # The ID of the server process. A change reveals a restart, which may have lost writes. A server that syncs every
+    # write to disk loses none, so it reports the constant `SYNCED`.
     run_id: str
     # The server's error message if it currently rejects writes, and otherwise empty.
     refuses: str = ""
-    # The server's uptime, or None if unknown. It is reported only by servers that have not joined a store.
+    # The server's uptime, or None if unknown. Only servers that are not yet part of a cluster report it.
     up_ms: int | None = None
-    # The server's eviction policy, such as "allkeys-lru". Empty if it never evicts keys, or if the probe did not ask.
+    # The Redis server's eviction policy, such as "allkeys-lru". Empty if it never evicts keys, or if the client
+    # did not ask for the policy.
     evicts: str = ""
 
 
@@ -208,11 +209,11 @@ class JoinStore(NamedTuple):
 
 
 class ChangeState(NamedTuple):
-    """A request that sets the state of a store's server, for example from "waiting for data" to "up to date". The
-    server replies True if it has set the state.
+    """A request that sets the state of a server in the key-value store, for example from "waiting for data" to "up to
+    date". The server replies True if it has set the state.
 
-    The server ignores the request unless its current ID equals ``incarnation``. A server gets a new ID whenever it
-    loses its data, so a request from before the loss has no effect.
+    The request has no effect if the server has lost its data since the sender last saw it. The field
+    ``incarnation`` detects that.
     """
 
     origin: RequestOrigin
@@ -253,9 +254,8 @@ class ScanReply(NamedTuple):
 
 
 class SumRecords(NamedTuple):
-    """A request to a server for checksums of its data.
-
-    If two servers have equal checksums for a partition, they have the same values for its keys.
+    """A request to a server of the key-value store for checksums of its data, one per group of keys. Comparing the
+    checksums of two replicas shows where they differ.
     """
 
     cursor: int
@@ -269,10 +269,10 @@ class SumReply(NamedTuple):
     partitions (groups of keys), so the reply has one checksum per partition.
     """
 
-    # `sums` maps each partition to the checksum of its records in this page. Adding these over all pages, modulo 2^48,
-    # gives the partition's checksum. `cursor` points to the next page, and is 0 after the last one.
-
+    # The cursor for the next page of results, or 0 if this is the last page.
     cursor: int
+    # A partial checksum for each partition (group of keys) on the server. To get a partition's full checksum, add up
+    # its values from all pages of results, modulo 2^48.
     sums: dict[int, int]
 
 
@@ -291,12 +291,12 @@ class ReadHints(NamedTuple):
 class DropHints(NamedTuple):
     """A request that tells a server to delete hints that have been delivered. Hints are writes that it kept on behalf
     of another server, which had missed them (hinted handoff).
+
+    The reply is the number of hints deleted.
     """
 
-    # `records` lists the key and version of each write to delete. If the server has received a newer write for a key
-    # meanwhile, that one is not deleted. The reply is the number of writes deleted.
-
     node: str
+    # The key and version of each hinted-handoff entry to delete. An entry that has a newer version by now is kept.
     records: Sequence[tuple[RecordKey, WriteStamp]]
 
 
@@ -330,13 +330,15 @@ NodeRequest = (
 
 
 class NodeRefusal(NamedTuple):
-    """The reply of a server that refuses a request, for example because it belongs to another store."""
+    """The reply of a server in the key-value store that refuses a request, for example because the client's
+    configuration is outdated.
+    """
 
     # One of three constants. `UNKNOWN_NODE`: the server is not part of any store. `FOREIGN`: it belongs to another
     # store. `CLIENT_OUTDATED`: it knows a newer list of the store's servers.
     why: str
-    # A detail that depends on `why`. If the server belongs to another store, this is that store's ID. If it knows a
-    # newer server list, this is that list's version.
+    # Details of the refusal. If the client has reached the wrong key-value store, this is that store's ID. If the
+    # client's configuration is outdated, this is the newer version number.
     said: str = ""
 
 
@@ -388,9 +390,11 @@ class Round(NamedTuple):
 
 
 class FetchNewMap(NamedTuple):
-    """A request for the latest list of the store's servers."""
+    """An instruction to a client of the key-value store to reload its list of servers, because version ``epoch`` of
+    that list exists.
 
-    # If no newer list can be loaded, the reply is the list that the client already has.
+    The result is the new list, or the old one if loading fails.
+    """
 
     epoch: int
 

@@ -170,7 +170,10 @@ def number_in(key: bytes, value: bytes | None) -> int:
 
 
 def number_as_value(number: int) -> bytes:
-    """Return a number as decimal text. Raise `Misuse` if it has too many digits for a counter."""
+    """Encode ``number`` as decimal text, to be saved as the value of a counter in the key-value store.
+
+    Raise `Misuse` if it has more than 4000 digits.
+    """
     if abs(number) >= _TOO_LARGE:
         raise Misuse(
             "nothing was added to the counter, because the result would be too large: a counter has at most "

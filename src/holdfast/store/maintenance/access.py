@@ -56,7 +56,7 @@ class StoreAccess(Protocol):
         ...
 
     async def refresh_map(self) -> None:
-        """Load the latest list of the store's servers."""
+        """Reload this client's list of the servers that make up the replicated key-value store."""
         ...
 
     def use_map(self, map: StoreMap) -> None:
@@ -79,21 +79,29 @@ class StoreAccess(Protocol):
 
 @dataclass(slots=True)
 class RepairCounts:
-    """How many values a repair of the store has examined and copied."""
+    """Running totals for a repair, which copies values between the replicas of a key-value store: how many it has
+    examined, and how many it has copied.
+    """
 
     seen: int = 0
     sent: int = 0
     size: int = 0
 
     def add(self, page: CopyPage) -> None:
-        """Update the repair's totals after it has processed one ``page`` of a server's records."""
+        """Add the counts from one batch of records, ``page``, to these running totals of records examined,
+        copies sent and bytes sent.
+        """
         self.seen += page.seen
         self.sent += page.sent
         self.size += page.size
 
 
 def check_effort(effort: float) -> None:
-    """Raise `Misuse` unless ``effort``, the fraction of the time spent on copying data, is above 0 and at most 1."""
+    """Raise `Misuse` unless ``effort`` is above 0 and at most 1.
+
+    ``effort`` throttles the copying of data between replicas. For example, 0.25 means working for a quarter of the
+    time, and sleeping for the rest.
+    """
     if not 0 < effort <= 1:
         raise Misuse(
             f"effort (the fraction of the time spent on copying data) must be above 0 and at most 1, not {effort!r}"
@@ -108,15 +116,13 @@ async def all_pages(
     effort: float,
     between: Callable[[], Awaitable[None]],
 ) -> None:
-    """Go through all records on a server, one batch (page) at a time, for a maintenance task such as a repair.
+    """Go through all records on one server in batches, for example to copy them to other replicas.
 
-    ``access`` is the store client that sends the requests. ``counts`` collects how many records were examined and
-    copied. The callback ``between`` is awaited after each batch.
+    ``page(cursor)`` returns the work to do for one batch, and the client ``access`` runs it. After each batch,
+    ``counts`` is updated and the callback ``between`` is awaited.
 
-    ``effort`` limits the load on the servers. For example, with 0.25 the loop works for a quarter of the
-    time, and sleeps for the rest.
+    ``effort`` limits the load. With 0.25, the loop works for a quarter of the time, and sleeps for the rest.
     """
-    # `page(cursor)` returns the operation that processes the page of records starting at that cursor.
     cursor = 0
     while True:
         started = access.now()

@@ -57,5 +57,6 @@ def plan(map: StoreMap, after: Servers) -> Plan:
 
     Raise `Misuse` if the change is not possible.
     """
-    map.begun(after)  # This call only validates the change: it raises `Misuse` if the change is not possible.
+    # Called only to validate the new server list `after`. It raises `Misuse` if the store cannot switch to that list.
+    map.begun(after)
     return placement_of(map.nodes).plan(placement_of(after), keys=range(map.partitions), replicas=map.replicas)

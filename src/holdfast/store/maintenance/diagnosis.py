@@ -101,7 +101,9 @@ because a server is known to have missed writes.
 
 
 class NodeNeed(NamedTuple):
-    """One maintenance action that a store needs, such as refilling a server that has lost its data."""
+    """A maintenance task that the replicated key-value store needs to have done. An example is "copy the
+    lost data back to server X".
+    """
 
     what: str
     """The kind of maintenance, as one of this module's constants. For example, `FILL`
@@ -146,8 +148,12 @@ class Diagnosis(NamedTuple):
 
 
 def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHistory = NO_HISTORY) -> Diagnosis:
-    """Return the maintenance that a store's servers need, such as refilling a server that has lost its data."""
-    # `replies` contains the nodes that answered a request for their state.
+    """Work out which maintenance tasks a replicated key-value store needs, from its servers'
+    ``replies`` to a health check.
+
+    For example, a server that has lost its data needs a new copy.
+    """
+    # A server that did not answer the health check has no entry in `replies`.
     markers: dict[str, NodeMarker] = {}
     needs: list[NodeNeed] = []
     unusable: dict[str, str] = {}
@@ -181,9 +187,9 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
     if map.is_static and not markers and not served:
         young = 0 if unusable else young_ms(map, replies)
         if young or unusable or (map.strict and len(replies) < len(map.servers)):
-            # Some server has only just started, is unusable, or did not answer, so the configured list of servers may
-            # be wrong. Leave the empty servers (`blank`) untouched for now. Initializing them would tie them to this
-            # list, and they would then refuse clients with a corrected one.
+            # It is not safe to create a new store yet. A server that has only just started may have lost an existing
+            # store's data. A silent or unusable server may mean a typo in the server list. So do not initialize the
+            # empty servers (`blank`). Once initialized, they would reject a corrected list.
             blank.clear()
     needs += [NodeNeed(JOIN, name, begins_as(map, served)) for name in blank]
     needs += [NodeNeed(FORGOT, name, markers.pop(name).incarnation) for name in taken_for_new(map, markers, history)]
@@ -212,15 +218,12 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
 def _missed_writes(
     replies: Mapping[str, ProbeReply], markers: Mapping[str, NodeMarker], ages: Mapping[str, int], history: NodeHistory
 ) -> Iterator[NodeNeed]:
-    """Find the servers that consider themselves up to date, but have missed writes. For each, yield a maintenance
-    task that marks it as behind.
+    """Yield a task "mark as out of date" for each replica that has missed a write but still
+    reports itself as up to date.
 
-    The arguments say, for each server:
-
-    - ``replies``: whether it currently refuses writes.
-    - ``markers``: which state it believes it is in.
-    - ``ages``: how many milliseconds ago it was last known to be up to date.
-    - ``history``: when this client last saw it miss a write.
+    ``replies`` are the servers' health check replies, and ``markers`` their status records. ``ages``
+    has the milliseconds since each was last known to be up to date. ``history`` says when this client
+    last saw each miss a write.
     """
     others_accept = not all(reply.refuses for reply in replies.values())
     for name, marker in markers.items():
@@ -232,9 +235,10 @@ def _missed_writes(
 
 
 def _all_new(map: StoreMap, markers: Mapping[str, NodeMarker]) -> bool:
-    """Return whether the store is brand new, meaning that every server is empty and has never been used.
+    """Return whether a replicated key-value store is brand new: every server in ``map`` must report that it is
+    empty and has never been used.
 
-    ``map`` lists the store's servers. ``markers`` has the status that each one reported.
+    ``markers`` holds those reports, by server name.
     """
     new = [name for name, marker in markers.items() if marker.state == EMPTY and marker.began_as == NEW]
     return len(new) == len(map.servers)
@@ -247,16 +251,13 @@ def _empty_nodes(markers: Mapping[str, NodeMarker]) -> Iterator[NodeNeed]:
 
 
 def _too_old(map: StoreMap, name: str, age_ms: int, ages: Mapping[str, int], markers: Mapping[str, NodeMarker]) -> bool:
-    """Return whether the data on the server ``name`` is so old that it must be replaced with copies from other servers.
+    """Return whether the server ``name`` is so far out of date that its data should be discarded and copied afresh.
 
-    ``age_ms`` is the time since that server was last known to be up to date. ``ages`` has the same figure for the other
-    servers. The data is too old if enough replicas of every key on the server are fresher by more than `TOO_OLD_MS`.
-
-    The replicas are looked up in ``map``, the store's configuration. A replica does not count if its status record in
-    ``markers`` shows that it has lost its data.
+    It was last up to date ``age_ms`` milliseconds ago. That is too old if it exceeds the ``ages`` of enough other
+    replicas by more than `TOO_OLD_MS`.
     """
-    # This server may have the only copy of some keys. So its data may be discarded only if enough other servers have a
-    # fresher copy of all of it.
+    # Discarding a stale server's data must not destroy the last copy of a key. So first find the servers that still
+    # have their data and are much more up to date.
     fresher = {other for other, marker in markers.items() if counts(marker) and age_ms - ages[other] > TOO_OLD_MS}
     if not fresher:
         return False
@@ -266,30 +267,29 @@ def _too_old(map: StoreMap, name: str, age_ms: int, ages: Mapping[str, int], mar
 
 
 def counts(marker: NodeMarker | None) -> bool:
-    """Return whether a server's replies count towards a quorum. They do not if its status record ``marker`` is missing,
-    or says that the server has yet to be filled with data.
+    """Return whether a replica counts towards a quorum, given its status record ``marker``.
+
+    A replica that is new or has lost its data does not count until the data has been copied to it.
     """
     return marker is not None and marker.state != EMPTY
 
 
-# The following functions choose the servers from which to copy a partition (a group of keys). A single server may have
-# missed writes, so several may be needed.
+# The following functions choose which replicas to copy from, when a server needs data that it does not have. Any one
+# replica may have missed writes, so the copy merges the data of several.
 
 
 def complete(map: StoreMap, names: tuple[str, ...], name: str, markers: Mapping[str, NodeMarker]) -> list[str] | None:
-    """Choose servers that together have a complete copy of one partition (group of keys), with every acknowledged
-    write. Return None if too few are available.
+    """Choose which of the replicas ``names`` to copy from, so that every acknowledged write is on at least one of them.
+    Return None if too few are available.
 
-    ``names`` lists the partition's replicas, which are the candidates. ``name`` is the server that will receive the
-    copy, so it is never chosen.
-
-    ``map`` is the store's configuration. ``markers`` has each server's status record, which shows
-    whether it has lost its data.
+    ``name`` is the destination of the copy, and is never chosen. ``markers`` shows which servers have lost their data.
+    ``map`` has the quorum sizes.
     """
-    # Data can be copied only from servers that have not lost theirs. `name` is the destination, so leave it out.
+    # Find the replicas that could supply data to the server `name`. `counts` rules out those that did not answer
+    # or have lost their own data.
     others = [other for other in names if other != name and counts(markers.get(other))]
     if not map.strict:
-        return others  # A cache is allowed to lose writes, so it needs no minimum number of servers to copy from.
+        return others  # A non-strict store is a cache and may lose writes, so any number of source replicas will do.
     return others[: map.covering] if len(others) >= map.covering else None
 
 
@@ -317,12 +317,10 @@ def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[di
 
 
 def to_fill(map: StoreMap, name: str, markers: Mapping[str, NodeMarker]) -> dict[int, list[str]] | None:
-    """Plan how to restore the data of the server ``name`` from other servers.
+    """Plan how to restore the lost data of the server ``name`` from other replicas.
 
-    The plan is a dict with one entry per partition (group of keys) that belongs on ``name``. Each entry lists the
-    servers to copy from. Return None if some partition has too few intact replicas to recover all its writes.
-
-    ``map`` says which servers store each partition. ``markers`` shows which servers have lost their data.
+    Return a dict that maps each of its partitions (shards) to the servers to copy from. Return None if too few replicas
+    of some partition are intact, according to their status records in ``markers``.
     """
     sources: dict[int, list[str]] = {}
     for partition in range(map.partitions):

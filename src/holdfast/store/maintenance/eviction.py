@@ -33,7 +33,8 @@ def eviction_trouble(node: ProbeReply, *, strict: bool) -> str:
     """Return a message that explains why the ``maxmemory-policy`` of a Redis server is unsafe for the
     store, or "" if it is safe.
     """
-    # `strict` says whether the store must not lose acknowledged writes.
+    # A `strict` key-value store must never lose a write, so no eviction is safe for it. A cache can tolerate the
+    # policies in `CACHE_POLICIES`.
     policy = node.evicts
     if not policy or (not strict and policy in CACHE_POLICIES):
         return ""

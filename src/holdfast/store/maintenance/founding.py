@@ -42,7 +42,8 @@ class NodeHistory(NamedTuple):
     server has lost data or missed writes.
     """
 
-    # The ID that each server had when it was last seen in service. A server gets a new ID whenever it loses its data.
+    # The ID that each server reported when this client last found its data intact. A server gets a new ID
+    # whenever it loses its data.
     served: Mapping[str, str]
     # The servers that were seen in service within the last `LATELY_S` seconds.
     lately: Container[str]
@@ -54,12 +55,13 @@ NO_HISTORY = NodeHistory({}, (), {})
 
 
 def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: NodeHistory) -> list[str]:
-    """Return the names of the servers that lost their data, and were then mistaken for brand-new servers
-    when they rejoined the store.
+    """Return the names of the servers that claim to be new, but have in fact been wiped.
+
+    ``markers`` has each server's current status and ID. A wipe changes the ID, so it no longer matches the one that
+    this client remembers in ``history``.
     """
-    # This mistake needs a server list that is fixed in the program (`is_static`). Only then can a client find empty
-    # servers and set them up as a brand-new store, unaware of the lost data. The mistake matters only if the store
-    # promises to keep its writes (`strict`).
+    # Clients can mistake wiped servers for new ones only if the server list is hard-coded (`is_static`), because only
+    # then do they initialize a store themselves. A cache (not `strict`) may lose data, so it needs no check.
     if not (map.is_static and map.strict):
         return []
     served = history.served
@@ -71,23 +73,21 @@ def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: Nod
 
 
 def served_before(markers: Collection[NodeMarker], history: NodeHistory) -> bool:
-    """Return whether this replicated store has been in use before. If so, an empty server has probably lost its
-    data, rather than being new.
+    """Return whether this replicated store has been in use before. If so, an empty server has probably lost its data.
 
-    There are two kinds of evidence. ``markers`` is what the servers now report about themselves. ``history`` shows
-    whether this client has seen them in use earlier.
+    It has been if this client remembers using it (``history``), or if any server's status record shows
+    earlier use (``markers``).
     """
     return bool(history.served) or any(marker.state != EMPTY or marker.began_as != NEW for marker in markers)
 
 
 def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
-    """Return how many more milliseconds to wait before creating a new store on empty servers.
+    """Return how many milliseconds to wait before initializing a replicated store on servers that look unused.
 
-    A server that has only just started may belong to an existing store, and have lost its data in the restart. So every
-    server needs a minimum uptime, `FOUNDING_MS`. ``replies`` has the uptime that each one reported.
+    They may just have lost their data in a restart, and running clients need time to notice that. So each must report
+    an uptime of `FOUNDING_MS` in ``replies``.
 
-    ``map`` is the store's configuration. Only a strictly consistent store with a fixed list of servers has to wait. For
-    any other store, the result is 0.
+    Caches never wait, and nor do stores that an operator creates.
     """
     if not (map.is_static and map.strict):
         return 0
@@ -96,10 +96,11 @@ def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
 
 
 def begins_as(map: StoreMap, served: bool) -> str:
-    """Decide whether an empty server is new to the store (`NEW`), or is a member that has lost its data (`RETURNED`).
+    """Return the label for a server that is found without data: `NEW`, or `RETURNED` if it is
+    presumed to have lost its data.
 
-    ``served`` is True if the store has already been in use. ``map`` is the store's configuration.
+    A loss is presumed if the key-value store has been in use before (``served``), unless
+    ``map`` configures it as a cache.
     """
-    # A store that is not `strict` is only a cache, so losing data is acceptable. It need not tell a
-    # wiped server from a new one.
+    # A cache (not `strict`) is allowed to lose data, so it treats even a wiped server as `NEW`.
     return RETURNED if served and map.strict else NEW

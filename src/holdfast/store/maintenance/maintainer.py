@@ -78,11 +78,10 @@ class StoreMaintainer:
     those that are missing some.
     """
 
-    # `effort` is the fraction of the time that may be spent on copying data. If the servers have never been used, this
-    # object creates the store on them. Pass `founds=False` to forbid that.
-
     def __init__(self, access: StoreAccess, *, effort: float = EFFORT, founds: bool = True) -> None:
+        # `effort` throttles repairs of replicas: with 0.25, a repair works for a quarter of the time.
         check_effort(effort)
+        # `founds` is the permission to initialize a new key-value store on servers that have never been used.
         self._access, self._effort, self._may_create_store = access, effort, founds
         self.counts = RepairCounts()
         self.closing = self._runs = False
@@ -104,8 +103,8 @@ class StoreMaintainer:
         Quick fixes are made right away. For example, the store is created if all its servers are new. Slow work, such
         as copying data, is left to background maintenance.
         """
-        # Empty servers are initialized as a new store only once they have been up for a few seconds. If they have only
-        # just started, wait and probe them again.
+        # Servers that are empty and have only just started may have lost their data in a restart. Before treating them
+        # as unused, wait a few seconds and check them again.
         await self.round()
         until = self._access.now() + 2 * SETTLE_S
         while self._may_create_store and self.diagnosis.young_ms and self._access.now() < until:
@@ -147,8 +146,8 @@ class StoreMaintainer:
         """
         await self.probe()
         failed: set[NodeNeed] = set()
-        # A new node needs three passes of this loop: it joins the store in the first, begins to serve in the second,
-        # and is seen serving in the third.
+        # One maintenance task can make the next one necessary, so repeat. A new server takes three passes: to add it,
+        # to put it into service, and to confirm that it is in service.
         for _ in range(3):
             quick = [need for need in self.diagnosis.needs if need.what in AT_ONCE and need not in failed]
             if not quick:
@@ -164,7 +163,9 @@ class StoreMaintainer:
             await self._try(need)
 
     async def probe(self) -> None:
-        """Ask all servers of the store for their state, and decide which maintenance they need."""
+        """Run a health check on all servers of the replicated store. Work out which tasks are needed, such as
+        restoring a server's lost data.
+        """
         # The result is stored in `self.diagnosis`.
         access, health = self._access, self._access.health
         asked_at = access.now()
@@ -190,8 +191,8 @@ class StoreMaintainer:
             health.probe_answered(name)
         for need in diagnosis.needs:
             if need.what in (DELIVER, MISSED):
-                # This node has missed writes, so avoid reading from it. The next health check renews this if necessary.
-                # That check may be late, so avoid the node for three check intervals.
+                # This server has missed writes, so avoid reading from it until the next health check. Allow three check
+                # intervals, in case that check is late.
                 health.set_aside(need.node, 3 * PROBE_S)
         for name in health.refusing.intersection(replies):
             if not replies[name].refuses:
@@ -200,27 +201,28 @@ class StoreMaintainer:
             self._warn(name, f"node {name} {why}")
         for name in diagnosis.markers:
             if why := eviction_trouble(replies[name], strict=access.map.strict):
-                # This node may evict keys when its memory is full, so prefer other nodes for reads.
+                # The Redis server `name` may silently evict keys when its memory is full, so move it to the
+                # back of the order for reads.
                 health.set_aside(name, 3 * PROBE_S)
                 if self._may_create_store:
-                    # `_may_create_store` is false for admin commands. They need no warning, because their status report
-                    # already shows that this node may evict keys.
+                    # Log the unsafe eviction policy. The condition above leaves out admin commands, because their
+                    # status report already shows the problem.
                     self._warn(f"{name} evicts", f"node {name} {why}")
         due = self._due
         self._tries = Counter({need: tries for need, tries in self._tries.items() if need in diagnosis.needs})
         self._due = {need: due[need] if need in due else now + self._delay_s(need) for need in diagnosis.needs}
 
     def _delay_s(self, need: NodeNeed) -> float:
-        """Return a random delay in seconds to wait before a maintenance step. ``need`` is that step.
+        """Return how many seconds to wait before starting a maintenance task, such as restoring a server's data.
 
-        The delay makes it unlikely that several clients perform the same step at once.
+        Every client of the replicated store sees the same ``need`` for the task. The delay is random, so that
+        they rarely start it at once.
         """
-        # The maximum delay doubles with each failed attempt at this step, until it is 16 times as long as at first.
         chance = self._access.random()
         if need.detail == OVERDUE:
             return chance * OVERDUE_S
-        # Wait at least `SETTLE_S` before restoring a node's lost data, so that writes in progress can finish. The node
-        # may have acknowledged such a write just before the loss. A restore that began too soon could miss that write.
+        # Back off exponentially after failed attempts. Before restoring a wiped server (`FILL`), wait `SETTLE_S` more.
+        # A write that it acknowledged may still be on its way to the other replicas, and the restore must include it.
         return (SETTLE_S if need.what == FILL else 0.0) + chance * MOST_DELAY_S * 2.0 ** min(self._tries[need], 4)
 
     async def _try(self, need: NodeNeed) -> bool:
@@ -254,9 +256,8 @@ class StoreMaintainer:
                 need.detail,
             )
         elif need.what == FOUND:
-            # Create a new store. Other threads may write to it as soon as `serve_all` has run. So first
-            # record in `_memory` that the nodes are in use. If a node later turns up empty, this client
-            # then knows that data was lost.
+            # Initialize a new key-value store on empty servers. Note them as "in use" first, because other threads may
+            # start writing at once. Without that note, a server that lost those writes would look unused.
             new = {name: marker._replace(state=SERVING) for name, marker in self.diagnosis.markers.items()}
             self._memory.remember(new, access.now())
             await serve_all(access, map, self.diagnosis.markers)
@@ -289,9 +290,9 @@ class StoreMaintainer:
             await self.repair()
 
     async def fill_all(self, within_s: float) -> None:
-        """Refill the store's empty servers from the other servers, and keep trying until that is done.
+        """Restore the data of all servers that are new or were wiped, by copying it from the other replicas.
 
-        Servers that cannot be refilled are skipped. No new attempt starts after ``within_s`` seconds.
+        Retry until no server is left that can be restored. No new attempt starts after ``within_s`` seconds.
         """
         until = self._access.now() + within_s
         while self._access.now() < until and any(map(self._can_be_filled, self.diagnosis.needs)):
@@ -309,15 +310,17 @@ class StoreMaintainer:
         """Deliver the writes that the server ``name`` missed. The server ``holder`` has kept them in the meantime."""
         map, marker = self._access.map, self.diagnosis.markers.get(name)
         if marker is not None and marker.state == SERVING:
-            # The node has missed writes, and `holder` may have saved only some of them. So mark the node as out of
-            # date, which triggers a full comparison with the other replicas.
+            # Another server saved writes for `name` while it was unavailable (hinted handoff), but that backlog may be
+            # incomplete. So mark `name` as out of date, which triggers a full repair.
             await fall_behind(self._access, map, name, marker.incarnation)
         await self._pages(partial(deliver_page, map, holder, name))
 
     async def _clear(self, name: str, incarnation: str) -> None:
-        """Delete the outdated data on the server ``name``, so that it can be refilled from the other servers.
+        """Wipe the server ``name``, which has fallen too far behind the other replicas. It can then get
+        a fresh copy of their data.
 
-        A server gets a new ID whenever it starts out empty. Nothing is deleted unless its ID is still ``incarnation``.
+        ``incarnation`` is the ID that the server is expected to have. If the ID has changed, the server was already
+        reset, and nothing is deleted.
         """
         access, map = self._access, self._access.map
         if not await claim(access, map, name, incarnation):
@@ -338,9 +341,8 @@ class StoreMaintainer:
         """
         access, map, before = self._access, self._access.map, self.diagnosis
         if before.ages.get(name, 0) <= CLAIMED_MS:
-            # Skip the node if another client seems to be restoring its data. Such a client keeps resetting the
-            # node's entry in `ages` to 0, as a heartbeat. Also skip a node without an entry, because it did not
-            # answer the last health check.
+            # Another client seems to be restoring this server already: its last heartbeat, whose age is in `ages`, is
+            # recent. A server that did not answer the health check is not in `ages`, and is skipped too.
             return
         sources = to_fill(map, name, before.markers)
         if sources is None:
@@ -368,8 +370,8 @@ class StoreMaintainer:
                 f"copying data to node {name} will be repeated automatically: during the copy, another node "
                 "lost its data or the store's nodes were changed"
             )
-        # The restored node must record how long ago its data was last known to be up to date. Its data is no fresher
-        # than the nodes that it was copied from, so use the oldest of those.
+        # The copied data is only as fresh as the stalest replica that it came from. So the restored server inherits
+        # that replica's age, the time since it was last up to date.
         oldest_ms = max((before.ages[source] for source in job.scanned), default=0)
         if await serve(access, map, name, incarnation, oldest_ms):
             log.info("store %s: node %s has its data back, and serves again", map.name, name)
@@ -410,13 +412,11 @@ class StoreMaintainer:
     async def _pages(
         self, page: Callable[[int], Operation[CopyPage]], renew_claim: Callable[[], Awaitable[bool]] | None = None
     ) -> None:
-        """Process all records on one server in batches, for example to copy them. Between batches, keep up the regular
-        health checks of the store's servers.
+        """Process all records on one server in batches, for example to copy them. ``page(cursor)`` returns
+        the work to do for one batch.
 
-        ``page(cursor)`` returns an operation for the batch at ``cursor``, and this method runs that operation.
-
-        ``renew_claim`` is an optional heartbeat callback, and is called regularly. It tells other clients that this
-        client is still copying data, so that they do not start the same work.
+        This can take long, so health checks continue between batches. The optional callback ``renew_claim`` is called
+        regularly too, to tell other clients that the work is still under way.
         """
         claimed_at = self._access.now()
 

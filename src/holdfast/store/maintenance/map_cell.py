@@ -37,9 +37,9 @@ class ChangeProgress(NamedTuple):
     done: int
     # The total number of partitions to move.
     of: int
-    # The number of records sent. After a crash, some are sent and counted again.
+    # The number of records copied to their new servers so far. After a crash, some are copied and counted twice.
     copies: int = 0
-    # The total size of the records sent, in bytes.
+    # The number of bytes of data copied to the new servers so far.
     size: int = 0
     # The Unix time at which the data began to move.
     began: float = 0.0
@@ -48,15 +48,20 @@ class ChangeProgress(NamedTuple):
 
 
 def turnstile_of(engine: Capabilities, name: str) -> Turnstile:
-    """Return the `Turnstile` (lock identifier) of the lock that protects the server list of the store ``name``."""
-    # Raise `Unsupported` if the lock backend cannot store values, because the server list has to be saved there.
+    """Return the identifier of the lock that a client must hold to add or remove servers of
+    the key-value store ``name``.
+    """
+    # The list of servers is saved on the lock backend. `check_cell` raises `Unsupported` if that
+    # backend cannot save values.
     cells.check_cell(engine, name)
     return Turnstile("store", check_name(name, "store's name"), 1, announces=engine.groups)
 
 
 @hide_variables
 async def load(session: Session, name: str) -> StoreMap:
-    """Return the list of a store's servers. Raise `Misuse` if there is no store of this name."""
+    """Look up which servers make up the replicated key-value store called ``name``. Raise `Misuse` if no
+    such store has been created.
+    """
     address = turnstile_of(session.engine.capabilities, name).address
     value = (await cells.read(session, address, ())).value
     map = None if value is None else StoreMap.from_bytes(value)
@@ -81,17 +86,19 @@ def watch(session: Session, name: str) -> Watch[StoreMap]:
 
 
 async def progress(session: Session, name: str) -> ChangeProgress | None:
-    """Return the progress of the latest change to the servers of the store ``name``, or None if none is recorded."""
+    """Return how much data has moved since servers were last added to or removed from the key-value store ``name``.
+    Return None if no progress is recorded.
+    """
     address = turnstile_of(session.engine.capabilities, name).address
     data = (await cells.read(session, address, [_PROGRESS])).entries.get(_PROGRESS)
     return None if data is None else ChangeProgress(*json.loads(data))
 
 
 class MapCell:
-    """A handle for changing the list of servers of a key-value store.
+    """Exclusive write access to the saved server list (`StoreMap`) of a replicated key-value store.
 
-    The list is not kept on those servers, but on the backend that provides holdfast's locks. The handle holds a lock,
-    so that only one client at a time can change the list.
+    The list is saved on holdfast's lock backend. An instance holds a lock there, so only one client at
+    a time can change the list.
     """
 
     def __init__(self, session: Session, lease: LeaseBase, opening: CellOpening, map: StoreMap | None) -> None:
@@ -123,7 +130,7 @@ class MapCell:
 
     @property
     def founded(self) -> bool:
-        """Whether the creation of the store has been completed, so that clients may use it."""
+        """Whether the initial setup of the replicated key-value store has finished, so that clients may use it."""
         return self._map is not None and self._map.epoch != BEGUN
 
     @property
@@ -146,10 +153,10 @@ class MapCell:
 
     @hide_variables
     async def write(self, map: StoreMap, progress: ChangeProgress | None = None) -> None:
-        """Save ``map``, the store's list of servers, on the lock backend. During a rebalancing, ``progress`` says how
-        much data has moved, and is saved too.
+        """Save ``map`` as the key-value store's new server list. While data is moving between servers, pass
+        ``progress`` to save that too.
 
-        A lock protects the saved list. Raise `StaleToken` if another process has taken over that lock.
+        Raise `StaleToken` if this process has lost the lock that protects the list.
         """
         data = None if progress is None else json.dumps(progress).encode()
         await cells.put(self._session, self._opening, map.to_bytes(), [Change(_PROGRESS, data)])

@@ -73,8 +73,8 @@ class DataMover:
     while the store is in use.
     """
 
-    # `effort` is the fraction of the time that may be spent on copying. It must be greater than 0 and at most 1.
-    # `on_progress` is called with the current progress after each page of records.
+    # `effort` throttles the data migration: with 0.25 it works for a quarter of the time. It must be above 0 and at
+    # most 1. `on_progress` is called with the progress after each batch of keys.
 
     def __init__(
         self,
@@ -111,8 +111,8 @@ class DataMover:
         await self._write(changed)
 
     async def carry_out(self) -> None:
-        """Finish the pending change of the store's list of servers by moving the data to the
-        servers that should have it.
+        """Finish adding or removing servers of a replicated key-value store, by moving the
+        data to where it now belongs.
 
         Another process may have begun the change. Raise `Unavailable` if the copying makes no progress. No data is lost
         in that case, and the change can be continued later.
@@ -165,9 +165,8 @@ class DataMover:
         """Tell the store's servers the new version number (epoch) of the list of servers, so that they refuse clients
         that still use an older list.
         """
-        # A server that knows the new version of the server list refuses clients with an older one. Once `needed`
-        # replicas of a key refuse them, the remaining replicas are too few for a quorum. Keep telling the servers until
-        # that holds for every key, or until time runs out.
+        # Clients with the old server list must no longer be able to reach a quorum. That takes `needed` replicas of
+        # each key that know the new list, and so reject those clients. A cache (not `strict`) does not wait for any.
         needed = map.replicas - min(map.write, map.read) + 1 if map.strict else 0
         sets = _old_sets(map)
         until = self._access.now() + self._patience_s
@@ -231,9 +230,11 @@ class DataMover:
             await self._write(self._storage.map.with_done(moved))
 
     async def _clean_up(self, before: StoreMap, map: StoreMap) -> None:
-        """Tell all servers of the store to delete the data that have moved to other servers."""
-        # A server that does not answer now is skipped. Its leftover data is deleted later, before
-        # any new data is moved to it.
+        """Delete the leftover copies of keys from the servers that no longer own them, as the
+        last step of a rebalancing.
+        """
+        # It is safe to skip a server that does not answer. Its obsolete keys will be deleted before a later
+        # rebalancing moves data to it.
         await self._tell_epoch(map, before.servers)
         for name in before.servers:
             try:
@@ -253,15 +254,15 @@ class DataMover:
 
     async def _markers(self, map: StoreMap) -> dict[str, NodeMarker]:
         markers = diagnose(map, await self._access.execute(probe(map))).markers
-        # Data must not be copied from a node that still has an older list of servers. Such a node accepts writes from
-        # outdated clients, and the copy could miss those writes.
+        # Leave out servers that do not know the current version (`epoch`) of the server list. They still accept writes
+        # from outdated clients, so a data migration that read from them could miss writes.
         return {name: marker for name, marker in markers.items() if marker.epoch == map.epoch}
 
     async def _pages(self, page: Callable[[int], Operation[CopyPage]]) -> None:
         await all_pages(self._access, page, self.counts, effort=self._effort, between=self._report)
 
     async def _report(self) -> None:
-        """Report the progress of the rebalancing to the ``on_progress`` callback.
+        """Tell the ``on_progress`` callback how much of the data has moved to its new servers.
 
         Every `REPORT_S` seconds, also save the progress where other clients can read it.
         """
@@ -284,16 +285,12 @@ class DataMover:
 def to_move(
     map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker], random: Callable[[], float]
 ) -> CopyJob:
-    """Plan which servers to copy from and to, when a store's data moves to a new list of servers. Return
-    the plan as one `CopyJob`.
+    """Plan a data migration: for each partition (shard) in ``pending``, choose the servers to copy from and to.
 
-    ``pending`` lists the partitions (groups of keys) that have not moved yet. ``map`` is the store's configuration,
-    with both the old and the new servers.
-
-    ``markers`` has a status record for each server that answered. It shows whether the server still has its data.
-    ``random`` is the job's source of random numbers.
+    ``map`` has the old and the new servers. ``markers`` shows which of them are up and have their data. ``random`` is
+    only passed on to the returned `CopyJob`.
     """
-    # A partition is skipped for now if too few of the servers that store it have responded.
+    # If too few of a partition's servers are available, it is left out of this copy plan, and has to move later.
     sources: dict[int, Sequence[str]] = {}
     targets: dict[int, Sequence[str]] = {}
     for partition in pending:
@@ -303,9 +300,9 @@ def to_move(
             continue
         joining = [name for name in new if name not in old]
         able = [name for name in new if counts(markers.get(name))]
-        # Normally only the servers that gain this partition (`joining`) need a copy. If one of them is unavailable,
-        # copy to all available servers of the new replica set (`able`) instead. The data must end up on a write quorum
-        # of that set, so skip the partition if they are too few.
+        # The partition is moving to the servers `new`, and its data must reach a write quorum of them. Normally it is
+        # enough to copy it to the newcomers (`joining`). If a newcomer is unavailable, make up for that by copying to
+        # all that are available (`able`).
         if not set(joining) <= set(able):
             if len(able) < (map.write if map.strict else 1):
                 continue
@@ -315,7 +312,9 @@ def to_move(
 
 
 def _moving(map: StoreMap) -> list[int]:
-    """Return the partitions whose data still have to move to other servers."""
+    """Return the partitions (shards) of a key-value store that have yet to move to their new servers. ``map`` is the
+    store's server list during a rebalancing.
+    """
     return [partition for partition in range(map.partitions) if len(map.sets(partition)) > 1]
 
 

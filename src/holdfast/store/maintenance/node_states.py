@@ -25,29 +25,24 @@ from .sending import checked, send, send_all
 
 
 async def join(access: StoreAccess, map: StoreMap, name: str, began_as: str) -> None:
-    """Make the server ``name`` a member of the store. Its state is `EMPTY` until its share of the
+    """Add the server ``name`` to a replicated key-value store. The server counts as `EMPTY` until its share of the
     data has been copied to it.
 
-    ``began_as`` records how the server starts out: as a `NEW` server, as one that `RETURNED` after losing
-    data, or with `STALE` data.
+    ``began_as`` is the reason why it needs that copy. It is new (`NEW`), has lost its data (`RETURNED`), or is too
+    far out of date (`STALE`).
     """
-    # `began_as` says why the server starts empty: `NEW` (it is a new server), `RETURNED` (it lost its data) or `STALE`
-    # (its data was too old to keep).
     incarnation = new_incarnation(name, began_as, random_id(access))
     await access.execute(send(name, JoinStore(map.origin, EMPTY, incarnation)))
 
 
 async def serve(access: StoreAccess, map: StoreMap, name: str, incarnation: str, age_ms: int) -> bool:
-    """Mark the server ``name`` as having all its data, so that clients read from it again.
+    """Mark the replica ``name`` as having all its data, so that clients read from it again.
     Return whether this succeeded.
 
-    ``incarnation`` is the ID that the caller last saw on the server. The call fails if the server has lost its data
-    since then, because that changes the ID.
+    It fails if the server's ID is no longer ``incarnation``, which means that the server has
+    lost its data in the meantime.
 
-    ``age_ms`` says how many milliseconds ago the data was last known to be up to date. It determines when the
-    next routine repair is due.
-
-    ``access`` is the store client that sends the request, and ``map`` is its list of servers.
+    ``age_ms`` is the time since the data was last known to be up to date.
     """
     return await _change(access, name, ChangeState(map.origin, incarnation, SERVING, age_ms=age_ms))
 
@@ -62,38 +57,31 @@ async def serve_all(access: StoreAccess, map: StoreMap, markers: Mapping[str, No
 
 
 async def fall_behind(access: StoreAccess, map: StoreMap, name: str, incarnation: str) -> bool:
-    """Record that the server ``name`` has missed writes, so that clients prefer other servers until it is repaired.
+    """Mark the replica ``name`` as having missed writes, so that clients prefer other replicas until it is repaired.
     Return whether this succeeded.
 
-    ``incarnation`` is the ID that the caller last saw on the server. The call fails if the server has lost its data
-    since then, because that changes the ID.
-
-    ``access`` is the store client that sends the request, and ``map`` is its list of servers.
+    A server gets a new ID whenever it loses its data. The call fails unless the server's ID
+    still equals ``incarnation``.
     """
     return await _change(access, name, ChangeState(map.origin, incarnation, BEHIND))
 
 
 async def begin_again(access: StoreAccess, map: StoreMap, name: str, incarnation: str, began_as: str) -> bool:
-    """Make the server ``name`` start over: clients ignore its data until it has been restored from other servers.
-    Return whether this succeeded.
+    """Mark the replica ``name`` as needing a fresh copy of its data. Clients ignore it until then. ``began_as`` is
+    the reason, such as `STALE`.
 
-    Each such fresh start gives the server a new ID. ``incarnation`` is the ID that the caller last saw, and the
-    call fails if it has changed.
-
-    ``began_as`` records why the server starts over, such as `STALE` for data that is too old.
+    Return False if the server's ID is no longer ``incarnation``. Otherwise give the server a new ID, and return True.
     """
     new = new_incarnation(name, began_as, random_id(access))
     return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, new))
 
 
 async def claim(access: StoreAccess, map: StoreMap, name: str, incarnation: str) -> bool:
-    """Announce that this client is copying data to the empty server ``name``, so that other clients do not start the
-    same work. The announcement is stored on that server. Return whether the server accepted it.
+    """Leave a note on the server ``name`` that this client is restoring its lost data, so that other clients
+    do not start the same work.
 
-    ``incarnation`` is the ID that the caller last saw on the server. If the server has lost its data again, its ID has
-    changed, and the result is False.
-
-    ``access`` is the store client that sends the request, and ``map`` is its list of servers.
+    Return whether the note was saved. It is not if the server's ID has changed from ``incarnation``, which happens when
+    the server loses its data again.
     """
     return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, age_ms=0))
 
@@ -103,20 +91,17 @@ async def _change(access: StoreAccess, name: str, change: ChangeState) -> bool:
 
 
 async def accept_loss(access: StoreAccess, began_as: str = RETURNED) -> list[str]:
-    """Put the store's empty servers back into service as they are, without restoring their data. Return their names.
+    """Give up on restoring the replicas that have lost their data, and put them back into service as they are. Return
+    their names. Acknowledged writes may be lost for good.
 
-    Writes that these servers had acknowledged may be lost for good.
-
-    ``access`` is the store client that sends the requests. ``began_as`` is saved on each server, to tell other clients
-    why it was empty. `RETURNED` means that it lost its data, and `NEW` that it never had any.
+    ``access`` is the client of the replicated store. Pass ``began_as=NEW`` if the servers never had any data.
     """
-    # Pass `began_as=NEW` only for servers that have never been in the store. Other clients remember the existing
-    # servers. If one of those is labelled as new, they suspect an unnoticed data loss, and undo this function's
-    # work by marking it as empty.
+    # Never pass `began_as=NEW` for a server that has been in use. Other clients would conclude that it was wiped
+    # unnoticed, and would take it out of service again.
     map = access.map
     for name, reply in (await access.execute(probe(map))).items():
-        # A server without a status record (`marker`) has not joined the store, so its state cannot be changed yet. Make
-        # it join now. Background maintenance would do that too, but it may wait until all servers are up.
+        # A server with no `marker` is not registered with the replicated store. Register it now, so that it can be put
+        # into service below. Background maintenance might not do so while another server is down.
         if reply.marker is None:
             await join(access, map, name, began_as)
     diagnosis = diagnose(map, await access.execute(probe(map)))

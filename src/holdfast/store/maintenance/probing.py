@@ -20,9 +20,9 @@ PROBE_WITHIN_S = 1.0
 
 
 def probe(map: StoreMap) -> Operation[dict[str, ProbeReply]]:
-    """Ask all servers of the store for their state.
+    """Send a health check to every server of the replicated key-value store that ``map`` describes.
 
-    Return the replies by server; those that do not answer are left out.
+    Return the replies by server name. Servers that do not answer are left out.
     """
     replies, _ = yield from probe_all(map)
     return replies
@@ -41,8 +41,10 @@ def probe_all(map: StoreMap, *, settings: bool = True) -> Operation[tuple[dict[s
 
 
 def barred(diagnosis: Diagnosis) -> dict[str, Exception]:
-    """Return the store's servers whose replies must not count towards a quorum, each with
+    """Return the servers that must not count towards a quorum, for example because their data is too old. Each maps to
     an exception that says why.
+
+    ``diagnosis`` is the result of a health check of all servers.
     """
     found: dict[str, Exception] = {
         name: Misuse(f"the store cannot use node {name}, because that node {why}")
@@ -62,10 +64,10 @@ SETTINGS_S = 10.0
 
 
 class ProbeMemory:
-    """What a client remembers from earlier health checks of a store's servers.
+    """What a client remembers from earlier health checks of a replicated store's servers: each one's ID
+    and Redis eviction policy.
 
-    A server can lose its data, for example in a restart. To detect that, the client remembers when it last saw each
-    server in service. It also remembers each server's Redis eviction policy.
+    A server gets a new ID when it loses its data, so a change of ID reveals the loss.
     """
 
     def __init__(self, health: NodeHealth) -> None:
@@ -77,8 +79,8 @@ class ProbeMemory:
         self._settings_at = -math.inf
 
     def wants_settings(self, now: float) -> bool:
-        """Return whether it is time to read the Redis servers' eviction policies again, as
-        part of the next health check.
+        """Return whether this client should ask the Redis servers for their ``maxmemory-policy`` setting again. It does
+        so every `SETTINGS_S` seconds, because an unsafe policy can lose data.
         """
         return now - self._settings_at >= SETTINGS_S
 
@@ -90,9 +92,10 @@ class ProbeMemory:
         return {name: reply._replace(evicts=self._policies.get(name, "")) for name, reply in replies.items()}
 
     def remember(self, markers: Mapping[str, NodeMarker], now: float) -> None:
-        """Remember which servers had their data intact at the time ``now``, so that a later data loss can be noticed.
+        """Remember the ID of each replica whose data is intact at the time ``now``. If it later reports a
+        different ID, it has lost its data.
 
-        ``markers`` maps each server to the status that it reported.
+        ``markers`` has each replica's status record, which includes the ID.
         """
         self._served.update({name: (marker.incarnation, now) for name, marker in markers.items() if counts(marker)})
 
@@ -107,8 +110,8 @@ class ProbeMemory:
         server last missed a write. ``map`` is the store's list of servers.
         """
         lately = {name for name, (_, at) in self._served.items() if now - at < LATELY_S}
-        # With overlapping quorums (`strict`), only a write that the node refused counts as missed. A cache
-        # reads from a single node, so it must be more careful. There, a write also counts as missed if the node
-        # merely failed to confirm it.
+        # Choose the evidence that a server has missed a write. A store with overlapping quorums (`strict`) tolerates
+        # stale replicas, so it counts only refused writes. A cache trusts a single replica's answer, so it also
+        # counts unconfirmed writes.
         missed_s = self._health.refused_s if map.strict else self._health.missed_s
         return NodeHistory(self.incarnations, lately, {name: missed_s(name) * 1000 for name in map.servers})

@@ -55,13 +55,15 @@ TRIES = 5
 
 
 class CopyJob(NamedTuple):
-    """A description of data to copy between the servers of a store: which groups of keys, from where, and to where.
+    """A plan for copying data between the servers of a replicated key-value store. It lists the source and target
+    servers of each partition (shard).
 
-    It copies nothing itself. `copy_page` does the work.
+    The function `copy_page` carries out the plan.
     """
 
     map: StoreMap
-    # The nodes to copy from, for each partition (numbered group of keys). Together they have all its data.
+    # For each partition (shard), the servers to copy its data from. Every acknowledged write is on at
+    # least one of those servers.
     sources: Mapping[int, Sequence[str]]
     # The nodes to copy to, for each partition. They receive only the records that they lack.
     targets: Mapping[int, Sequence[str]]
@@ -74,16 +76,17 @@ class CopyJob(NamedTuple):
 
 
 class CopyPage(NamedTuple):
-    """The result of one step of a repair, which copies a page of one server's records to the replicas that lack them.
-    It says how much was copied, and where the next page starts.
+    """The result of copying one batch of a server's records to other replicas: how much was copied, and
+    where the next batch starts.
     """
 
-    # `seen` is the number of records examined, `sent` the number of copies sent to other nodes, and `size` their total
-    # size in bytes. `cursor` is the position of the next page, or 0 after the last page.
-
+    # Where the scan of the server's keys continues, or 0 if it has reached the end.
     cursor: int
+    # The number of keys examined in this batch.
     seen: int
+    # The number of copies sent to replicas that lacked a value.
     sent: int = 0
+    # The size of the copied keys and values, in bytes.
     size: int = 0
 
 
@@ -91,10 +94,10 @@ class CopyPage(NamedTuple):
 
 
 def copy_page(job: CopyJob, name: str, cursor: int) -> Operation[CopyPage]:
-    """Scan one page of records on the server ``name``, starting at ``cursor``, and copy each record
-    to the servers that lack it.
+    """Read one batch of key-value records from the server ``name``, starting at ``cursor``, and copy them to
+    the replicas that lack them.
 
-    ``job`` is the plan of a repair or rebalancing. It says which servers should receive which keys.
+    ``job`` says which keys to copy, and to which servers.
     """
     scanned: ScanReply = yield from send(name, ScanRecords(cursor, PAGE))
     keys = sorted({key for key, _ in scanned.records if name in job.sources.get(key.partition, ())})
@@ -166,8 +169,8 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
 
     Return the number of copies sent, the size of the data in bytes, and the keys that could not be copied.
     """
-    # A key is not copied if a client has written it since its replicas were compared. The replicas of such a key
-    # have to be compared again.
+    # `refused` collects the keys that could not be copied to other replicas, because a client has written them in the
+    # meantime. The caller has to repair those separately.
     sent = size = start = 0
     refused: list[RecordKey] = []
     count = FIRST_VALUES
@@ -179,8 +182,8 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
         for copies, record in zip(batch, records, strict=True):
             fence = max(copies.fence, record.fence)
             if record.stamp != copies.stamp and record.stamp < fence:
-                # A client has written this key since its replicas were compared, so the planned copy is outdated.
-                # Return the key to the caller, which makes the replicas agree by writing it again.
+                # A client has written this key since `missing` was computed, so the plan for copying it is outdated.
+                # Skip the key, and let the caller repair it separately.
                 refused.append(copies.key)
                 continue
             for name in copies.targets:
@@ -206,9 +209,9 @@ def next_count(count: int, size: int) -> int:
 
 
 def _read_values(missing: Sequence[_MissingCopies]) -> Operation[list[Record]]:
-    """Fetch the records that have to be copied to replicas that lack them.
+    """Fetch the values that a repair is about to copy from one replica to another.
 
-    Each item of ``missing`` names a key and a server that has its record. The records are returned in the same order.
+    Each item of ``missing`` names a key and the server to read it from. The results are in the same order.
     """
     asked: defaultdict[str, list[int]] = defaultdict(list)
     for index, copies in enumerate(missing):
@@ -223,16 +226,13 @@ def _read_values(missing: Sequence[_MissingCopies]) -> Operation[list[Record]]:
 
 
 def settle(map: StoreMap, key: RecordKey, targets: Sequence[str], random: Callable[[], float]) -> Operation[None]:
-    """Make the replicas of ``key`` agree, by writing its newest value again with a higher version number.
+    """Make the replicas of ``key`` agree, by running a round of Paxos that writes its newest value again.
 
-    First the replicas promise to refuse writes below the new version, as in Paxos. Then the value is written. A quorum
-    and all servers in ``targets`` must accept both steps.
+    The round needs a quorum, and also every server in ``targets``. Raise `Unavailable` if too few answer, or if other
+    clients keep writing the key.
 
-    ``map`` says which servers store the key. ``random`` generates the last part of the version number, which breaks
-    ties between concurrent writers.
+    ``random`` supplies the tie-breaker for the Paxos proposal number.
     """
-    # Raises `Unavailable` if too few nodes answer, or if other clients keep writing the key so that the
-    # repair cannot get through.
     sets = map.sets(key.partition)
     names = sorted({name for kept in sets for name in kept})
     heads = yield from send_all({name: [ReadRecords([key], heads=True)] for name in names})
@@ -269,13 +269,11 @@ def _replies(answers: Mapping[str, Any], kind: type[T]) -> dict[str, T]:
 
 
 def _enough(map: StoreMap, sets: Sets, targets: Iterable[str], states: Mapping[str, str]) -> bool:
-    """Return whether enough servers have accepted a request to repair one key.
+    """Return whether a write that repairs one key has been accepted by enough servers. ``states`` has an entry for
+    each server that accepted it.
 
-    Every server in ``targets`` must have accepted it, and so must a write quorum of the key's replicas. ``sets`` holds
-    those replicas: one group, or two while the key is being moved. ``map`` gives the quorum size.
-
-    ``states`` maps each server that accepted to its state. A server that has lost its data does not count towards the
-    quorum, because it may have forgotten earlier writes.
+    Two things are required: a write quorum in each replica set in ``sets``, and all of ``targets``,
+    the servers being repaired.
     """
     # Nodes that have lost their data do not count towards a quorum.
     voted = {name for name, state in states.items() if _has_vote(state)}
@@ -316,11 +314,10 @@ def deliver_page(map: StoreMap, holder: str, name: str, cursor: int) -> Operatio
 
 
 def drop_page(map: StoreMap, name: str, keeps: Callable[[int], bool], cursor: int) -> Operation[CopyPage]:
-    """Scan one batch of records on the server ``name``, starting at ``cursor``, and delete those
-    that no longer belong there.
+    """Delete unwanted keys from the server ``name``, for example after they have moved to another server. Each call
+    handles one batch, starting at ``cursor``.
 
-    A record is deleted if ``keeps`` returns False for its partition (group of keys). ``map`` is the
-    store's current list of servers.
+    ``keeps(partition)`` returns whether the server should keep the keys of that partition (shard).
     """
     # `keeps(partition)` returns whether the server `name` is still responsible for that partition of the keys.
     scanned: ScanReply = yield from send(name, ScanRecords(cursor, PAGE))

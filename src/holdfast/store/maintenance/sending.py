@@ -59,11 +59,11 @@ def send(name: str, request: NodeRequest) -> Operation[Any]:
 def checked(name: str, answer: Any) -> Sequence[Any]:
     """Return ``answer`` unchanged if it shows that a batch of requests succeeded. Otherwise raise an error.
 
-    ``answer`` is either a list with one reply per request, or the exception from a failed call. A refused request
-    counts as a failure too. ``name`` is the server that was asked, for the error message.
+    ``answer`` comes from the server ``name``. It is a list with one reply per request, or an exception.
+
+    Raise `Unavailable` if the server failed or lost its data, and `MapOutdated` if this client's server list is
+    outdated. Raise `Misuse` if the server belongs to a different key-value store.
     """
-    # The error is `Unavailable` if the node failed or lost its data, `MapOutdated` if it knows a newer list of the
-    # store's nodes, and `Misuse` if it belongs to another store.
     if isinstance(answer, Exception):
         raise Unavailable(f"a request failed on node {name}: {answer}") from answer
     for reply in answer:

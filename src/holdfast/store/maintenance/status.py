@@ -104,9 +104,10 @@ class StoreStatus(NamedTuple):
 
 
 def status_of(maintainer: StoreMaintainer, map: StoreMap, progress: ChangeProgress | None) -> StoreStatus:
-    """Build the status report of a store from the results of ``maintainer``'s last check of its servers.
+    """Build the status report of a replicated key-value store. ``maintainer`` is its background worker, and supplies
+    the results of the latest health check.
 
-    ``progress`` describes a change of servers that is under way, if any.
+    While data is moving to new servers, ``progress`` says how much has moved.
     """
     markers = maintainer.diagnosis.markers
     empty = [name for name, marker in markers.items() if marker.state == EMPTY]
@@ -120,7 +121,7 @@ def unready_nodes(maintainer: StoreMaintainer, map: StoreMap) -> dict[str, str]:
 
     This is for rolling restarts. It is safe to stop the next server only when the result is empty.
     """
-    # This uses the results of the latest health check, so the background worker `maintainer` must have run one already.
+    # No servers are contacted here. `maintainer` must already have run a health check, and its saved results are used.
     diagnosis, replies = maintainer.diagnosis, maintainer.replies
     missed = {node for reply in replies.values() for node in reply.hinted}
     found: dict[str, str] = {}

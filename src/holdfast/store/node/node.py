@@ -117,11 +117,10 @@ class KeyValues(Protocol):
 class StoreNode:
     """One server of a key-value store, which carries out the requests of clients."""
 
-    # This class opens no transactions on `storage`, so the caller must wrap each request in one. `run_id`
-    # identifies the server process.
-
     def __init__(self, storage: KeyValues, now_ms: Callable[[], int], run_id: str = SYNCED) -> None:
+        # The ID of the server process. A change of ID reveals a restart that may have lost data.
         self.run_id = run_id
+        # The database that holds this server's data. To make a request atomic, the caller must run it in a transaction.
         self._storage = storage
         self._now_ms = now_ms
 
@@ -279,12 +278,11 @@ class StoreNode:
     # The following helpers are shared by the request handlers above.
 
     def _admit(self, origin: RequestOrigin) -> NodeMarker | NodeRefusal:
-        """Check that a request is meant for the store that this server belongs to, and that its sender's list of the
-        store's servers is not outdated.
+        """Return a `NodeRefusal` if a client's request is meant for a different key-value store, or is based on an
+        outdated server list. Also refuse if this server has lost its data.
+
+        Otherwise return this server's status record. If the client has a newer server list, save its version first.
         """
-        # Return a `NodeRefusal` if the request must be rejected. Otherwise return `marker`, the record in
-        # which this server keeps its own status. If the request has a newer version of the server list
-        # (`epoch`), save that version first.
         data = self._storage.get(ITSELF, _MARKER)
         if data is None:
             return NodeRefusal(UNKNOWN_NODE)
@@ -349,8 +347,9 @@ _HANDLERS: dict[type[NodeRequest], Callable[[StoreNode, Any], Any]] = {
 
 
 def summand(key: bytes, stamp: WriteStamp) -> int:
-    """Return the hash of a key and its version ``stamp``. These hashes are summed into the checksum of a partition, by
-    which replicas are compared.
+    """Return a hash of ``key`` and its version ``stamp``.
+
+    A server adds up these hashes to get a checksum of its keys. Comparing checksums shows whether two replicas differ.
     """
     digest = hashlib.sha1(key + _SUMMED.pack(*stamp), usedforsecurity=False)
     return int.from_bytes(digest.digest()[: _SUM_BITS // 8])

@@ -90,8 +90,8 @@ def _read_records(prefix: bytes, request: ReadRecords) -> PackedRequest:
     if request.heads:
         last = b"$%d\r\n%d\r\n" % (len(str(HEAD_BYTES - 1)), HEAD_BYTES - 1)
         bodies = [b"*4\r\n$8\r\nGETRANGE\r\n$%d\r\n%b\r\n$1\r\n0\r\n%b" % (len(key), key, last) for key in keys]
-        # The last command reads the server's status record (`marker`). If the server loses its data between the
-        # commands, that record will be missing, which reveals the loss.
+        # Read the key `marker` after all the others. It always exists on a working server, so if it is missing, the
+        # server was wiped and the earlier results cannot be trusted.
         return PackedRequest((*bodies, b"*2\r\n$3\r\nGET\r\n$%d\r\n%b\r\n" % (len(marker), marker)), _parse_heads)
     body = b"*%d\r\n$4\r\nMGET\r\n%b" % (len(keys) + 2, b"".join(map(bulk, (*keys, marker))))
     return PackedRequest((body,), _parse_records)

@@ -136,13 +136,12 @@ def _script(body: str) -> Script:
     return Script(_NUMBERS, _BASE, body)
 
 
-# The comment above each of the following Lua scripts describes its normal reply. A script may instead refuse the
-# request by returning {'-', why, detail}, which becomes a `NodeRefusal`. If it finds data in the format of another
-# holdfast release, it returns {'L', data}.
+# Each Lua script below can return two errors in place of its normal reply. It returns {'-', why, detail} if the server
+# refuses the request. It returns {'L', data} if it finds data in the format of another holdfast release.
 
-# This is the fast path of the script `WRITE_RECORDS`. It handles only the most common request, an ordinary write of one
-# value, and lets all others fall through. It runs before the script's Lua helper functions are defined, because
-# defining them takes longer than the write itself.
+# This Lua fragment is a shortcut for the most common request, an ordinary write of one value. Other requests continue
+# into the general write script, which is appended to it. The shortcut comes first because just defining that script's
+# helper functions takes longer than the write.
 _PLAIN_WRITE = r"""
 if #KEYS == 2 and string.byte(ARGV[3], 2) == 0 then
   local call, unpack, new = redis.call, struct.unpack, ARGV[3]
@@ -167,15 +166,14 @@ if #KEYS == 2 and string.byte(ARGV[3], 2) == 0 then
 end
 """
 
-# This script writes versioned values (records) to one Redis server of a replicated store.
-# KEYS: the key in which the server keeps its own status, then the key of each record to write.
-# ARGV[1], ARGV[2]: which store the client means, and which version of that store's server list it has.
-# Further ARGV: the new records, in the order of their keys.
-# Reply: the server's state, such as "serving", and a string with one letter per record:
+# This script writes versioned values to one replica of the key-value store.
+# KEYS: the replica's metadata key, then the keys to write.
+# ARGV: the store's ID, the client's configuration version, then the values.
+# Reply: the replica's state, such as "serving", and a string with one letter per value:
 #   "k": stored.
-#   "n": not stored, because the server already has a newer record.
-#   "f": refused, because the server has promised to accept only higher versions of this key.
-# For each "n" or "f", the reply also has the highest version that the server knows for the key.
+#   "n": not stored, because the replica has a newer value.
+#   "f": refused, because of a Paxos promise to reject older versions.
+# Then comes the key's highest known version, for each "n" or "f".
 WRITE_RECORDS = Script(
     _NUMBERS,
     _PLAIN_WRITE,
@@ -210,9 +208,10 @@ return reply
 """,
 )
 
-# This script makes the server refuse all writes to a record whose version stamp is below a given minimum, called the
-# fence. Keys: the server's state, and the record. Arguments: the store's ID, the version of the store's server list,
-# and the new fence. Reply: the server's state, a letter for the outcome, and the record.
+# This script is the prepare phase of Paxos: a replica promises to reject writes to a key below a minimum version.
+# KEYS: the replica's metadata key, then the key in question.
+# ARGV: the store's ID, the client's configuration version, then the minimum version (`fence`).
+# Reply: the replica's state, "k" for promised or "f" for refused, and the key's stored record.
 RAISE_FENCE = _script(r"""
 local state, refusal = admit()
 if not state then return refusal end
@@ -228,11 +227,11 @@ write(KEYS[2], data)
 return {state, 'k', data}
 """)
 
-# This script adds a client to the queue for updating a value, or renews its place in that queue.
+# Clients that want to update the same key wait in a queue. This script adds a client to it, or renews its entry.
 # KEYS[1]: the queue.
 # ARGV[1]: the client's ID.
-# ARGV[2]: for how many ms the client may keep its turn, if it is first in the queue.
-# ARGV[3]: for how many ms its place is kept, if it has to wait.
+# ARGV[2]: the entry's lifetime in ms, if the client is first in the queue.
+# ARGV[3]: the entry's lifetime in ms otherwise.
 # Reply: the number of clients ahead of it.
 TAKE_TURN = _script(r"""
 local now, queue, ahead = milliseconds(), {}, nil
@@ -248,7 +247,7 @@ end
 return ahead
 """)
 
-# This script removes a client from the queue for updating a value.
+# Clients that want to update the same key wait in a queue. This script removes a client from that queue.
 # KEYS[1]: the queue.
 # ARGV[1]: the client's ID.
 # Reply: 1 if the client was first in the queue, else 0.
@@ -265,13 +264,13 @@ end
 return ahead == 0 and 1 or 0
 """)
 
-# This script stores hints: writes that another node missed, kept here for later delivery (hinted handoff).
-# KEYS[1]: this node's status record.
-# KEYS[2]: the Redis hash that holds the hints for the other node.
-# KEYS[3]: the set of all nodes for which hints are kept here.
-# ARGV: the store's ID, the version of its node list, the other node's name, then a key and a record for each hint.
-# Reply: the number of hints stored.
-# Running out of memory is not reported as an error, because that would also fail the ordinary writes in the same batch.
+# This script saves writes on behalf of an unavailable replica, for later delivery (hinted handoff).
+# KEYS[1]: this server's metadata.
+# KEYS[2]: the Redis hash of writes saved for that replica.
+# KEYS[3]: the set of all replicas with writes saved here.
+# ARGV: the store's ID, the client's configuration version, the replica's name, then pairs of key and value.
+# Reply: the number of writes saved.
+# If memory runs out, the script just stops. An error would fail all other requests in the client's batch too.
 STORE_HINTS = _script(r"""
 local state, refusal = admit()
 if not state then return refusal end
@@ -291,14 +290,13 @@ end
 return kept
 """)
 
-# This script reports the health of one node of the store.
-# KEYS[1]: the node's status record.
-# KEYS[2]: the set of other nodes for which this node keeps missed writes (hints).
-# KEYS[3]: a key that never exists, used to test whether writes work.
-# ARGV[1]: the prefix of the Redis keys that hold the hints.
-# ARGV[2]: '1' if the reply should include the eviction policy.
-# Reply: the status record, the server's time, its run ID, its error message if it refuses writes, its uptime in
-# seconds, and its eviction policy. After these come the names of the nodes that have hints here.
+# This script is the health check for one Redis server of the replicated key-value store.
+# KEYS[1]: the server's metadata.
+# KEYS[2]: the set of replicas for which this server has saved missed writes (hinted handoff).
+# KEYS[3]: a key that never exists, for a test write.
+# ARGV[1]: the key prefix of the saved writes.
+# ARGV[2]: '1' to ask for the eviction policy.
+# Reply: metadata, time, run ID, error of the test write, uptime in seconds, eviction policy, then the names in KEYS[2].
 PROBE = _script(r"""
 local tried = redis.pcall('SET', KEYS[3], '', 'XX') -- changes nothing, but fails whenever other writes would
 local refuses = type(tried) == 'table' and tried.err or ''
@@ -337,14 +335,14 @@ end
 return write_marker(ARGV[1], epoch, ARGV[3], ARGV[4], run, compared)
 """)
 
-# This script changes the state of a store's node, for example from empty to serving.
-# KEYS[1]: the node's status record.
-# ARGV[1], ARGV[2]: the store's ID, and the version of its node list.
-# ARGV[3]: the ID that the node is expected to have. This ID (`incarnation`) changes whenever the node loses its data.
+# This script sets the state of one replica of the key-value store, for example to "serving" once it has all its data.
+# KEYS[1]: the replica's metadata.
+# ARGV[1], ARGV[2]: the store's ID, and the client's configuration version.
+# ARGV[3]: the replica's expected ID. A replica gets a new ID whenever it loses its data.
 # ARGV[4]: the new state.
-# ARGV[5]: a new ID for the node, or '' for no change.
-# ARGV[6]: how many ms ago the node was last known to be up to date, or '' for no change.
-# Reply: 1 on success, or 0 if the node does not have the expected ID.
+# ARGV[5]: a new ID, or '' for no change.
+# ARGV[6]: how many ms ago the replica was last known to be up to date, or '' for no change.
+# Reply: 1 on success, or 0 if the replica's ID is not the expected one.
 CHANGE_STATE = _script(r"""
 local state, incarnation, compared = admit()
 if not state then return incarnation end
@@ -387,8 +385,9 @@ return reply
 """
 )
 
-# This script computes a checksum for each partition over one page of a store's records. Its reply has the cursor of the
-# next page, followed by pairs of a partition's number and its checksum.
+# This script computes checksums, for finding out whether two replicas have the same data. It scans one page of
+# keys, and adds up their hashes by partition (shard). Reply: the cursor of the next page, then pairs of
+# partition number and checksum.
 SUM_RECORDS = _script(
     _SCAN
     + r"""
@@ -432,9 +431,10 @@ end
 return dropped
 """)
 
-# This script deletes values that this node is no longer responsible for.
-# KEYS: the node's status record, then the Redis key of each value to delete.
-# ARGV: the store's ID, the version of its node list, then the version of each value. A newer value is kept.
+# This script deletes values from one replica of the key-value store, for example after they have moved elsewhere.
+# KEYS: the replica's metadata key, then the keys to delete.
+# ARGV: the store's ID, the client's configuration version, then the version that the client saw for each key.
+# A key is kept if it has been overwritten with a newer version since.
 # Reply: the number of values deleted.
 DROP_RECORDS = _script(r"""
 local state, refusal = admit()

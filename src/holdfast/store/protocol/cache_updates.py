@@ -58,23 +58,22 @@ even smaller IDs, so an update still wins against them.
 def update(
     run: OperationRun, key: RecordKey, change: Callable[[Record, WriteStamp], Record | None]
 ) -> Operation[Record | None]:
-    """Read ``key``, compute a new value with the function ``change``, and write it. Retry if another client
-    changes the key in between.
+    """Update ``key`` in a cache or single-replica store: read it, compute a new value with ``change``, and write that.
+    Retry if another client has changed the key in between.
 
-    This variant is for stores without overlapping quorums, such as caches. All clients send their updates of a key to
-    the same replica. If two updates are based on the same old value, that replica accepts only the first.
-
-    ``run`` sends the requests and keeps track of the deadline.
+    No quorum is needed to detect such conflicts, because all updates of a key go to the same replica. ``run`` sends the
+    requests and tracks the deadline.
     """
-    # `change` is called with the key's newest record and the version to use, and returns the new record. It may be
-    # called several times. If it returns None, nothing is written, and this function returns None too.
+    # The callback `change(current_record, next_version)` returns the record to write, and is called again on each
+    # retry. It can cancel the update by returning None, and the result is then None.
     tries = 0
     while True:
         first, records = yield from _read_copies(run, key)
         present, newest = records[first], max(records.values(), key=lambda record: record.stamp)
         if present.stamp < newest.stamp:
-            # All updates of this key go through one replica, `first`, which puts them in order. That replica has an
-            # outdated value, so bring it up to date before applying the change.
+            # The key's primary replica, `first`, has an older value than another replica. Updates are decided on
+            # the primary, so copy the newest value there first. If the primary would reject that value's version as
+            # too low, give it a new one.
             if newest.stamp < present.fence:
                 newest = newest._replace(stamp=run.context.next_stamp(present.highest))
             yield from _write_to(run, first, key, newest)
@@ -167,8 +166,8 @@ class _CopiesPoll(ReadPoll):
 
     def _count(self, name: str, replies: Sequence[Any]) -> None:
         super()._count(name, replies)
-        # Also use the replies of servers that may have missed writes. An outdated value from such a server does no
-        # harm, because the newest value wins.
+        # `_fallback` holds the values read from replicas that may be stale. Including them does no harm, because the
+        # value with the newest version wins.
         for node, keys, records in self._fallback:
             self._add(node, keys, records)
         self._fallback.clear()
@@ -185,9 +184,8 @@ class _CopiesPoll(ReadPoll):
 class _NodeWrite(QuorumPoll):
     """A write of one value to one server."""
 
-    # `patience` multiplies the usual timeout, because waiting is better than sending the write again. The server
-    # may refuse a repeat because another client has updated the key since. This client then cannot tell whether
-    # its first attempt was stored.
+    # Multiply the usual timeout by this factor, to avoid resending the write. If a resent write is rejected as a
+    # conflict, the client cannot tell whether the original had already been stored.
     patience = PATIENCE
 
     def __init__(self, name: str, key: RecordKey, record: Record) -> None:
@@ -202,8 +200,8 @@ class _NodeWrite(QuorumPoll):
 
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
-        # The outcome is unknown (None) until the node answers. But if the list of nodes (`map`) has changed since the
-        # first attempt, the key may now belong to another node. In that case, end the write as refused (False).
+        # If the server list (`map`) has changed since the first attempt, this write may be addressed to the wrong
+        # server. Then give up by setting `accepted` to False. None means that the answer is still pending.
         self.accepted = None if self._began_with in (None, map) else False
         self._began_with = self._began_with or map
 
@@ -232,13 +230,13 @@ class _NodeWrite(QuorumPoll):
 
 
 class _CopyPoll(WritePoll):
-    """A quorum write that copies a value to the remaining replicas of a key, after one replica has accepted it.
+    """The second step of an update: a quorum write of the new value, after the key's primary replica has accepted it.
 
-    It counts the replicas' acknowledgements, including that first one.
+    The primary's acknowledgement counts towards the quorum.
     """
 
-    # The caller has already written `record` to the key's primary replica, `first`. That counts as one acknowledgement.
-    # If the store requires only one, the other replies are not awaited.
+    # `first` is the key's primary replica, and has already stored `record`. That counts as one acknowledgement. So with
+    # a write quorum of 1, there is no need to wait for any other replica.
 
     def __init__(self, key: RecordKey, record: Record, first: str) -> None:
         super().__init__([(key, record)])

@@ -52,7 +52,8 @@ class ConditionalWrite:
         self.token = token
         self.expects = expects
         self.conflict = False
-        self._tried: list[WriteStamp] = []  # version stamps of failed attempts that some nodes may have stored
+        # The versions used by earlier tries of this write, if a server may have stored them.
+        self._tried: list[WriteStamp] = []
 
     @property
     def may_be_stored(self) -> bool:
@@ -62,20 +63,22 @@ class ConditionalWrite:
         return bool(self._tried)
 
     def refused(self, stamp: WriteStamp, votes: VoteCount) -> None:
-        """Record that an attempt at this write did not reach a quorum.
+        """Record that one try of this conditional write failed to reach a quorum of replicas.
 
-        ``stamp`` is the version number that the attempt used. ``votes`` has the servers' replies.
+        ``stamp`` is the version that it tried to write. ``votes`` shows which replicas accepted or refused it.
         """
-        # A failed attempt may still have stored the value on some nodes, so remember its version stamp, unless it
-        # is certain that no node did.
+        # A write that missed its quorum may still be stored on some replicas. Remember its version, so that a retry can
+        # recognize the value as its own.
         if not votes.nowhere:
             self._tried.append(stamp)
 
     def may_replace(self, newest: Record) -> bool:
-        """Return whether this conditional write may go ahead, given the key's newest stored record.
+        """Return whether this conditional write should overwrite ``newest``, the key's current record.
 
-        Return False if an earlier attempt of this write has already succeeded, or if the condition does not hold. Raise
-        `OutcomeUnknown` if an earlier attempt may have succeeded and then been overwritten by another client.
+        It should not if its condition fails, or if ``newest`` is its own value from an earlier try. The attribute
+        ``conflict`` is set only in the first case.
+
+        Raise `OutcomeUnknown` if an earlier try may have succeeded and then been overwritten.
         """
         if newest.stamp in self._tried:
             return False
@@ -89,16 +92,15 @@ class ConditionalWrite:
 
 
 def read(run: OperationRun, key: RecordKey, highest: WriteStamp, token: int | None = None) -> Operation[Record]:
-    """Read the newest record of ``key`` from a quorum of the store's servers, using the CASPaxos consensus protocol.
+    """Read ``key`` from a quorum of replicas, using the CASPaxos consensus protocol.
 
-    ``run`` sends the requests and keeps track of the deadline. ``highest`` is the highest version seen for the key so
-    far. The protocol picks its proposal number above it.
+    ``run`` sends the requests. ``highest`` is the key's highest known version, which the Paxos proposal must exceed.
 
-    ``token`` is the fencing token of the caller's lock, if any. Raise `StaleToken` if a later lock holder has
+    If the caller holds a lock, ``token`` is its fencing token. Raise `StaleToken` if a later holder has
     already read or written the key.
     """
-    # A read with a fencing `token` must block writes from earlier lock holders. So if the record has an older token,
-    # the read stores the same value again with the caller's token. From then on, writes with a lower token are refused.
+    # A read with a fencing `token` may have to write too. It saves the token with the key's value, so that servers
+    # refuse later writes from former lock holders.
     context = run.context
     while True:
         fence = context.next_stamp(highest, token)
@@ -121,13 +123,10 @@ def read(run: OperationRun, key: RecordKey, highest: WriteStamp, token: int | No
 
 
 def write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest: WriteStamp) -> Operation[Record]:
-    """Perform the conditional write ``change`` on ``key``, using the CASPaxos protocol. Nothing is written unless the
-    key's newest value meets the condition.
+    """Apply the conditional write ``change`` to ``key``, using the CASPaxos consensus protocol. ``run`` sends the
+    requests. The new version will be above ``highest``.
 
-    If the write has a fencing token, raise `StaleToken` if a later lock holder has already read or written the key.
-
-    ``run`` sends the requests and keeps track of the deadline. The write gets a version above ``highest``,
-    the highest one seen so far.
+    Raise `StaleToken` if ``change`` has a fencing token, and the key was already read or written with a higher one.
     """
     try:
         return (yield from _write(run, key, change, highest))

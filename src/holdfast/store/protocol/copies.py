@@ -49,15 +49,14 @@ class CopyRules(NamedTuple):
 def copy_in(
     run: OperationRun, copies: Sequence[tuple[RecordKey, bytes | None, int]], rules: CopyRules
 ) -> Operation[list[str]]:
-    """Import values into the store, for example from an export file, and return the outcome for each.
+    """Import ``(key, value, expires_ms)`` tuples into a key-value store, for example from an export file.
+    Return an outcome for each.
 
-    ``copies`` is a list of ``(key, value, expires_ms)`` tuples. Keys that applications have written or deleted are
-    skipped, unless the import options in ``rules`` allow overwriting them.
-
-    ``run`` is the operation in progress. It sends the requests and keeps track of the deadline.
+    A key is skipped if an application, rather than an import, last wrote or deleted it. ``rules`` can override that.
+    ``run`` sends the requests and tracks the deadline.
     """
-    # A value of None in `copies` asks to delete the key. The key is deleted only if its current value came from an
-    # earlier data import. A value that a client wrote is never deleted.
+    # An entry whose value is None deletes its key, but only if the stored value was itself imported. A value that an
+    # application wrote is never deleted.
     found = yield from run.read([key for key, _, _ in copies])
     now_ms, writer = run.context.wall_ms(), copy_writer(run.context.random())
     outcomes: list[str] = []
@@ -79,17 +78,17 @@ def copy_in(
     if records and not rules.dry:
         for index, votes in zip(sent, (yield from run.write(records)), strict=True):
             if outcomes[index] == WRITTEN and (votes.overtaken or not votes.won):
-                # A client or another import wrote this key in the meantime. Report that its value was kept, and that
-                # the imported value was not written.
+                # Someone else wrote this key while it was being imported. Report that the store
+                # kept the other writer's value.
                 outcomes[index] = KEPT
     return outcomes
 
 
 def _decide(newest: Record, value: bytes | None, expires_ms: int, rules: CopyRules, now_ms: int) -> str:
-    """Decide whether an imported ``value`` replaces ``newest``, the store's current record of the same key.
+    """Decide whether ``value``, for example from an export file, should overwrite a key's stored record ``newest``.
 
-    Return `WRITTEN` if it does, `SAME` if the store already has that value, and `KEPT` if the
-    current record takes precedence.
+    Return `WRITTEN` if so, or `SAME` if the two are equal. Return `KEPT` if an application wrote the record and
+    ``rules`` does not allow overwriting it.
     """
     present = newest.value_at(now_ms)
     if value is None:

@@ -37,8 +37,8 @@ changes every few minutes, so old ones would pile up without a limit.
 class FastReads:
     """The fast read path of a store that is configured as a cache, where one server's answer per key is enough."""
 
-    # If `spread` is true, reads of a key are distributed over its replicas, favouring the fast ones. Otherwise a key is
-    # always read from the same replica.
+    # `spread` turns on load balancing: each read picks one of the key's replicas at random, with a bias towards fast
+    # ones. Without it, a key is always read from the same replica.
 
     def __init__(self, registers: RegisterProtocol, health: NodeHealth, *, spread: bool) -> None:
         self._registers, self._health, self._spread = registers, health, spread
@@ -125,15 +125,13 @@ class FastReads:
         return {key: keys[key] for group, _ in groups.values() for key in group}
 
     def _valid(self, map: StoreMap, name: str, answer: Any) -> ValuesReply | None:
-        """Return the reply of the server ``name`` to a read, or None if another replica has to be asked.
+        """Return the reply of the replica ``name`` to a cache read, or None if the reply cannot be trusted.
 
-        ``answer`` is what came back for a batch of one request: a list of one reply, or an exception.
-
-        Return None if the request failed, or if the server may have missed writes. Also return None if the server uses
-        a different server list than ``map``.
+        ``answer`` is an exception, or a list that holds the reply. A replica is trusted only if it is up to date and
+        has the same server list, ``map``, as this client.
         """
-        # The node was healthy when this read was sent, but check again. If it has refused a write since then, the value
-        # that it returned may be stale.
+        # Check the server's health again, although it was fine when the read was sent. It may have refused a write
+        # since then, and would still have the old value.
         reply: Any = None if isinstance(answer, Exception) or not self._health.is_current(name) else answer[0]
         if type(reply) is not ValuesReply or reply.marker is None or map is not self._map:
             return None

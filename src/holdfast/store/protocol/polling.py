@@ -43,7 +43,9 @@ It applies only with the store's option ``fail_fast``.
 
 
 class PollingContext:
-    """The state that all operations of one store client share: the list of servers, their health, and a clock."""
+    """The state that all quorum reads and writes of one key-value store client share: the list of servers,
+    their health, and a clock.
+    """
 
     # With `fail_fast`, operations wait only briefly for a node on which an earlier operation has timed out.
 
@@ -86,24 +88,20 @@ class PollingContext:
             self.given_up = frozenset(name for name in self.map.servers if not self.health.is_well(name))
 
     def try_s(self, keys: Iterable[RecordKey], needed: int) -> float | None:
-        """Return the timeout in seconds for an operation on ``keys``, or None to use the store's normal timeout.
+        """Return a shortened timeout in seconds if replicas of ``keys`` are known to be down, or None if none are.
 
-        ``needed`` is the quorum size. The result depends on how many of the keys' servers are known to be down:
-
-        - If no server is down, return None.
-        - If some are down but every key can still reach a quorum, return a short timeout.
-        - If a key cannot reach a quorum, return just enough time to test whether its servers are back. After such a
-          test has failed, return 0 until the next test is due. The operation then fails at once.
+        The timeout is shortest when a key has fewer than ``needed`` working replicas, and so no quorum. A result of 0
+        means that the operation should fail without trying.
         """
-        # `given_up` holds the servers that count as down. Remove those that have recovered.
+        # Some of the servers that this client had given up on may have recovered, so stop counting those as down.
         self.given_up = frozenset(name for name in self.given_up if not self.health.is_well(name))
         sets = [names for key in keys for names in self.map.sets(key.partition)] if self.given_up else []
         if all(len(set(names) - self.given_up) >= needed for names in sets):
-            # Every key can still reach a quorum. Use the normal timeout if none of the servers involved is down,
-            # and a shorter one otherwise.
+            # Every key can still reach a quorum. Return None, for the normal timeout, if all replicas are up. Otherwise
+            # return the shorter timeout `PARTLY_S`, to fail fast.
             return None if all(map(self.given_up.isdisjoint, sets)) else PARTLY_S
-        # Too many servers are down for a quorum. Give the operation just enough time to test whether they are back. If
-        # such tests keep failing, run only one every `TRIAL_EVERY_S` seconds, and fail all other operations at once.
+        # No quorum seems possible, but the servers may have recovered, so try with the very short timeout `TRIAL_S`.
+        # Once such a trial has failed, allow only one every `TRIAL_EVERY_S` seconds. In between, the timeout is 0.
         if self._trials_fail:
             if self.health.now() < self._trial_at:
                 return 0.0
@@ -132,11 +130,12 @@ class PollingContext:
         return WriteStamp(token, highest.counter + 1, self.new_writer())
 
     def rewritten(self, record: Record, stamp: WriteStamp) -> Record:
-        """Return a copy of ``record`` that has the same value but the newer version ``stamp``, for writing that
-        value to the servers again.
+        """Return a copy of ``record`` with the newer version ``stamp``.
+
+        A Paxos round writes such a copy to make all replicas of a key agree on its current value.
         """
-        # A record without a value is a tombstone. Servers purge it a fixed period after its `expires_ms`. Restart that
-        # period now, so that it ends at the same time on all servers, however long each has had the tombstone.
+        # For a deleted key (a tombstone), `expires_ms` starts the countdown to purging it. Restart the countdown, so
+        # that no replica purges the rewritten tombstone earlier than the others.
         expires_ms = self.wall_ms() if record.value is None else record.expires_ms
         return Record(stamp, record.value, expires_ms, stamp)
 
@@ -191,7 +190,8 @@ class OperationRun:
         return poll.votes
 
     def write_back(self, records: Sequence[KeyedRecord]) -> Operation[list[VoteCount]]:
-        """Write values that were just read to more servers, so that a quorum has them (read repair).
+        """Do a read repair: write the newest ``records`` that a read has found back to the replicas,
+        so that a quorum has them.
 
         Raise `Unavailable` if too few servers answer.
         """
@@ -227,11 +227,11 @@ class OperationRun:
         yield Round(NO_REQUESTS, _never, max(0.0, min(delay_s, self.left_s)))
 
     def check_reachable(self, keys: Iterable[RecordKey], needed: int) -> None:
-        """Shorten this operation's deadline if servers that store ``keys`` are known to be down. This applies only if
-        the store's option ``fail_fast`` is set.
+        """Make this operation fail fast if replicas of ``keys`` are known to be down. This applies only
+        with the option ``fail_fast``.
 
-        ``needed`` is the quorum size. If a key has fewer working servers than that, the operation gets only a moment to
-        test whether they are back. If such a test has just failed, raise `Unavailable` at once.
+        Usually this shortens the deadline. It may also raise `Unavailable` at once, if a key has fewer working replicas
+        than the quorum size ``needed``.
         """
         if self.context.given_up:
             try_s = self.context.try_s(keys, needed)

@@ -34,17 +34,15 @@ from ..data.requests import (
 )
 from ..transport.node_health import NodeHealth
 
-# Every reply from a node includes the node's status record (its marker). That record rarely changes, so cache
-# the result of decoding it.
+# A server sends the same encoded status record with almost every reply to a read, so cache the result of decoding it.
 _unpack_marker = lru_cache(maxsize=256)(markers.unpack)
 
 _RESULTS = frozenset((RecordsReply, WriteReply, FenceReply))
 
 
 class ForgotData(Unavailable):
-    """The error that a read or write records for a server that does not have its share of the store's data yet.
-
-    The server has lost its data, or is new. Its replies do not count towards a quorum.
+    """An error that explains why a replica's reply does not count towards a quorum: the replica has lost its data,
+    or is new and has none yet.
     """
 
 
@@ -89,8 +87,8 @@ class QuorumPoll:
         self._map = map
 
     def requests(self, health: NodeHealth) -> NodeRequests:
-        """Return the requests that this read or write should send next, as a dict that maps each
-        server's name to its requests.
+        """Return the requests for the next attempt at a quorum read or write, grouped by the name of
+        the server to send them to.
 
         ``health`` says which servers are slow or down.
         """
@@ -118,7 +116,7 @@ class QuorumPoll:
         return self.settled or self.later_epoch > self.known_epoch
 
     def end(self) -> None:
-        """Stop waiting for the servers that have not answered yet."""
+        """End the current attempt at a quorum read or write, without waiting for the remaining replicas to reply."""
         self._counted.clear()
 
     @property
@@ -140,8 +138,8 @@ class QuorumPoll:
         """Return ``reply`` if the server ``name`` carried out the request. Otherwise record why
         it did not, and return None.
         """
-        # If the server refused the request because this client's list of the store's servers is outdated,
-        # `LaterEpoch` is raised instead.
+        # One refusal raises an exception: `LaterEpoch` tells the caller that the server has a newer
+        # server list than this client.
         if type(reply) in _RESULTS:
             return reply
         if isinstance(reply, NodeRefusal) and reply.why == CLIENT_OUTDATED:
@@ -162,7 +160,9 @@ class QuorumPoll:
 
 
 class ReadPoll(QuorumPoll):
-    """A read of some keys from a quorum of the servers that keep them."""
+    """The state of one quorum read. It chooses which replicas to ask for some keys, and collects their
+    replies until it has enough.
+    """
 
     hedges = True
 
@@ -195,7 +195,6 @@ class ReadPoll(QuorumPoll):
 
         The result maps each server's name to its requests. ``health`` is used to pick healthy servers first.
         """
-        # No server is asked twice during the same attempt to read.
         self._health, self._incarnations = health, health.incarnations
         self.troubles.update(health.barred)
         for name in self._poor:
@@ -255,8 +254,8 @@ class ReadPoll(QuorumPoll):
         ``marker`` is the status that the server has just reported, including its ID. A wiped server claims to be new,
         and has a different ID from the one that this client remembers.
         """
-        # Replies from a server that seems to have lost its data do not count towards a quorum until a background health
-        # check has examined that server.
+        # A server passes if its ID (`incarnation`) is unchanged, or if it does not claim to be new. Any other server
+        # seems to have been wiped. It is left out of quorums until a health check has examined it.
         if self._incarnations.get(name, marker.incarnation) == marker.incarnation or marker.began_as != NEW:
             return True
         self.troubles[name] = ForgotData(f"node {name} seems to have lost its data")
@@ -278,14 +277,14 @@ class ReadPoll(QuorumPoll):
         silent = self._sent.keys() - self._counted
         self._poor |= silent
         super().end()
-        # The replies so far may all be stale. That is a risk if the store is a cache (`strict` is false), because a
-        # cache has no overlapping quorums. So a cache gives the silent nodes one more attempt to answer.
+        # If some replicas have not answered (`silent`), a cache (not `strict`) retries once before it settles for
+        # possibly stale replies. Unlike a strict store, it has no overlapping quorums to guarantee a fresh value.
         waits = bool(silent) and not self._map.strict and not self._waited
         self._waited = self._waited or waits
         if self._pending and not waits:
-            # Too few up-to-date nodes have replied, so also count those that may have missed writes. With
-            # overlapping quorums, the read still finds the latest acknowledged write. Only a cache risks a stale
-            # value here, and it accepts that risk.
+            # Too few up-to-date replicas have answered, so fill the quorum with replies that may be stale.
+            # That is safe when read and write quorums overlap. A store configured as a cache has no such
+            # overlap, and accepts stale reads.
             for name, keys, records in self._fallback:
                 self._add(name, keys, records)
         self._fallback.clear()

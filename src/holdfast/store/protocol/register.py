@@ -121,14 +121,18 @@ class RegisterProtocol:
         return (yield from caspaxos.read(run, record_key, highest_stamp(heads.values()), token))
 
     def check_quorums(self, until: float) -> Operation[None]:
-        """Read one key from each replica set of the store, and raise `Unavailable` if too few nodes of a set answer."""
+        """Check that every key of the replicated store can currently be read from a quorum, and
+        raise `Unavailable` if not.
+
+        One test read is made for each distinct group of replicas.
+        """
         keys = {self.map.sets(partition): RecordKey(partition, b"") for partition in range(self.map.partitions)}
         yield from self._context.begin(until).read(list(keys.values()), heads=True)
 
     # The following methods write keys.
 
     def set(self, item: WriteItem, until: float) -> Operation[WriteStamp]:
-        """Write ``item``, which has a key and its new value, and return the version of the write. Give up
+        """Write the key and value in ``item`` to the key's replicas, and return the value's new version number. Give up
         at the deadline ``until``.
         """
         return (yield from self.set_many((item,), until))[0]
@@ -195,16 +199,15 @@ class RegisterProtocol:
         *,
         always: bool = False,
     ) -> Operation[Record | None]:
-        """Atomically replace the value of ``key`` with the result of the function ``change``. Return the new record.
-        ``until`` is the deadline.
+        """Atomically replace the value of ``key`` with the result of the function ``change``. Return the new record,
+        which holds the value and its version. ``until`` is the deadline.
 
-        ``change`` is called with the current record, or with None if the key has no value. It
-        may be called several times.
+        ``change`` receives the current record, or None if the key has no value. It may be called several
+        times. If it returns None, the update is cancelled and returns None. Pass ``always=True`` if it never
+        cancels, to save a round trip.
 
-        ``change`` can cancel the update by returning None, and this method then returns None too. Set ``always`` if it
-        never cancels, which saves a round trip.
-
-        In a store that is used as a cache, the update may not be atomic just after a node has failed or come back.
+        A cache relies on a single replica for atomicity. So its updates may not be atomic just after a
+        server has failed or come back.
         """
         if self.map.strict and self.map.replicas > 1:
             highest = NONE
@@ -256,8 +259,8 @@ class RegisterProtocol:
         Return an outcome for each: "written", "same" (the store already had it) or "kept" (the store kept
         its own value or deletion).
         """
-        # Each item of `copies` is a tuple of a key, a value, and an expiry time in
-        # milliseconds since 1970 (0 for never).
+        # `copies` holds the data to import, as (key, value, expiry time) tuples. The time is in milliseconds
+        # since 1970, or 0 for never.
         keys = self._record_keys([key for key, _, _ in copies])
         items = [(key, value, expires_ms) for key, (_, value, expires_ms) in zip(keys, copies, strict=True)]
         return (yield from copies_of.copy_in(self._context.begin(until), items, rules))
@@ -288,9 +291,9 @@ class RegisterProtocol:
                     if votes.overtaken or votes.lost:
                         late[index] = votes.highest
                         if self.map.strict and not votes.nowhere:
-                            # The write of value A failed, but some node may have stored it. Readers may have seen A,
-                            # and then another client's newer value B. A plain retry would bring A back. So retry as a
-                            # conditional write, which first checks what became of the failed attempt.
+                            # The write missed its quorum, but may have taken effect anyway. Simply sending it again
+                            # could apply it twice, and undo another client's write in between. So retry as a
+                            # conditional write, which first checks what became of this attempt.
                             change = caspaxos.ConditionalWrite(records[index].value, records[index].expires_ms)
                             change.refused(records[index].stamp, votes)
                             records[index] = yield from caspaxos.write(run, keys[index], change, late.pop(index))

@@ -33,11 +33,10 @@ seconds per client ahead of it, up to about `MOST_PAUSE_S`.
 
 
 class Turn(NamedTuple):
-    """A client's place in the queue for updating one key of the store. Clients take turns, so that
+    """A ticket for a queue in which clients wait to update the same key. They go one at a time, so that
     their writes do not conflict.
 
-    The field ``node`` is the server that keeps the queue. ``key`` is the key to update, and ``client`` is
-    the ID of the waiting client.
+    ``node`` is the server that keeps the queue for ``key``. ``client`` is the ID of the ticket's owner.
     """
 
     node: str
@@ -46,9 +45,10 @@ class Turn(NamedTuple):
 
 
 def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
-    """Join the queue of clients that want to update ``key``, and wait for this client's turn.
+    """Wait for this client's turn to update ``key``. Clients queue on one of the key's replicas, so that
+    their writes do not conflict.
 
-    ``run`` is the update in progress, and supplies the deadline. Raise `Unavailable` if the deadline passes first.
+    Raise `Unavailable` if the deadline of the operation ``run`` passes first.
     """
     context = run.context
     health, names = context.health, context.map.sets(key.partition)[0]

@@ -59,13 +59,13 @@ class VoteCount:
         self.begin(sets, needed)
 
     def begin(self, sets: Sets, needed: int) -> None:
-        """Start a new attempt to reach a quorum, with no votes counted.
+        """Reset the vote count for a new attempt at a quorum write of one key.
 
-        ``sets`` normally has one element, the group of servers that store the key. While the key is being moved, it has
-        both the old and the new group. The attempt succeeds once ``needed`` servers in each group have accepted.
+        ``sets`` holds the key's replica sets, and ``needed`` servers in each must accept the write. There is normally
+        one set, or two while the key is migrating to other servers.
         """
-        # Do not reset `_may_have`, the set of nodes that may have stored the write. It has to
-        # cover earlier attempts too.
+        # Reset the votes for the new attempt. Keep the record of which replicas may have stored the value
+        # (`_may_have`), because a retry does not undo earlier attempts.
         self.sets, self.needed = sets, needed
         self.names = sets[0] if len(sets) == 1 else tuple(dict.fromkeys(name for names in sets for name in names))
         self.yes: set[str] = set()
@@ -77,7 +77,7 @@ class VoteCount:
 
     @property
     def nowhere(self) -> bool:
-        """Whether the write is certainly stored nowhere, because no server can have accepted it."""
+        """Whether it is certain that no replica has stored the value that this quorum write sent."""
         return not self._may_have
 
     def sent(self, name: str) -> None:
@@ -114,7 +114,7 @@ class VoteCount:
             )
 
     def not_done(self, name: str) -> None:
-        """Record that the server ``name`` is known not to have executed the latest attempt of this write."""
+        """Record that the latest attempt at a quorum write definitely did not take effect on the replica ``name``."""
         # If the write was sent to this server only once, the server cannot have the value. Otherwise an earlier
         # attempt may have stored it.
         if name in self._sent_once:
@@ -127,13 +127,13 @@ class WritePoll(QuorumPoll):
     It succeeds when a quorum of each key's replicas has accepted the record.
     """
 
-    # If a replica is down or cannot store anything, another server keeps its records for later delivery
-    # (hinted handoff).
+    # Besides the writes themselves, this class also sends hinted handoffs. If a replica is down or full, it asks
+    # another server to keep that replica's writes for later delivery.
 
     def __init__(self, records: Sequence[KeyedRecord]) -> None:
         super().__init__()
         self.records = records
-        # One tally per record, of the servers that have accepted or refused it.
+        # `votes[i]` counts the replicas that have accepted or refused the write of `records[i]`.
         self.votes: list[VoteCount] = []
 
     def begin(self, map: StoreMap) -> None:
@@ -162,9 +162,9 @@ class WritePoll(QuorumPoll):
         if away:
             self._send_if_needed(away)
         if self._first:
-            # The servers in `health.refusing` have been refusing writes, for example because they are out of memory.
-            # They still get this write, since it may be a deletion, and a full server accepts those. In case they
-            # refuse it, also leave a copy on another server for later delivery (hinted handoff).
+            # Some replicas have been refusing writes, for example because their memory is full. They are still
+            # tried, because they do accept deletions. Add them to `away` too, so that another server keeps a copy
+            # for them (hinted handoff).
             for name in health.refusing.intersection(self._sent):
                 away.setdefault(name, []).extend(self._sent[name])
         requests: dict[str, list[NodeRequest]] = {}
@@ -178,11 +178,11 @@ class WritePoll(QuorumPoll):
         return requests
 
     def _send_if_needed(self, away: dict[str, list[int]]) -> None:
-        """Find the records of this write that cannot reach a quorum on healthy servers alone. Schedule them to be sent
-        to the servers that seem down, too.
+        """Try the replicas that seem to be down after all, for each record that cannot reach a
+        write quorum without them.
 
-        ``away`` maps each server that seems down to the records held back from it, as indexes into ``self.records``.
-        The scheduled indexes are moved from ``away`` to ``self._sent``.
+        ``away`` maps each such replica to the indexes of the records that it was going to miss. This method moves the
+        needed indexes to ``self._sent``, the writes to send.
         """
         for index in {index for indexes in away.values() for index in indexes}:
             votes = self.votes[index]
@@ -202,9 +202,9 @@ class WritePoll(QuorumPoll):
         for index in indexes:
             record = self.records[index]
             others = self._map.spares(record[0].partition)
-            # Pick a server to hold this write until the unavailable server is back. Normally the key's own replicas are
-            # not used for that. A cache (not `strict`) uses them as a last resort. Its clients rely on held writes to
-            # find out which servers are stale.
+            # Choose a server to keep this write for the unavailable replica (hinted handoff). If no spare server is
+            # available, a cache (not `strict`) uses another replica. A cache needs the handoff, because that is how its
+            # clients learn that a replica is stale.
             if not self._map.strict:
                 others = (*others, *(other for other in self.votes[index].names if other != name))
             able = (other for other in others if other not in health.refusing and not health.is_away(other))
@@ -229,8 +229,8 @@ class WritePoll(QuorumPoll):
         for index, outcome, highest in zip(indexes, reply.outcomes, reply.highest, strict=True):
             votes = self.votes[index]
             if outcome == FENCED and not self._map.strict:
-                # The node refused the write as outdated. In a cache, that is no failure: the node just has newer data
-                # for the key. The result is the same as if this write had succeeded and then been overwritten.
+                # The replica refused this write because its version is too low (`FENCED`). A store used as a cache (not
+                # `strict`) counts that as a success that a newer write has overwritten (`NEWER`).
                 outcome = NEWER
             votes.count(name, outcome, highest, has_vote=has_vote)
             if votes.won or votes.lost:
@@ -255,8 +255,8 @@ class FencePoll(QuorumPoll):
     reject, from now on, any write with a version below ``fence``.
     """
 
-    # This phase succeeds once a write quorum of the key's replicas has promised to reject writes below `fence`. The
-    # attribute `promised` maps each of those replicas to its current record of the key.
+    # This Paxos prepare request succeeds once a write quorum of replicas has promised to reject versions below `fence`.
+    # The attribute `promised` maps each of those replicas to its current record of the key.
 
     def __init__(self, key: RecordKey, fence: WriteStamp) -> None:
         super().__init__()
@@ -283,9 +283,8 @@ class FencePoll(QuorumPoll):
 
     @property
     def newest(self) -> tuple[Record, bool]:
-        """The newest record that the replicas returned for the key, and whether they all returned that same record.
-
-        Only the replicas that accepted this Paxos prepare request are considered.
+        """The result of a Paxos prepare phase: the newest stored value (`Record`) among the replicas that made a
+        promise, and whether they all have that version.
         """
         newest = max(self.promised.values(), key=lambda record: record.stamp)
         return newest, all(record.stamp == newest.stamp for record in self.promised.values())

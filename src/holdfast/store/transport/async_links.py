@@ -41,9 +41,8 @@ class AsyncRoundProgress(RoundProgress):
             self._event.set_result(None)
 
     async def wait(self) -> None:
-        """Wait until a server replies, or until this batch of parallel requests times out.
-
-        The wait also ends when the servers have been slow for long enough that another replica should be asked.
+        """Wait for the next event in a batch of parallel requests: a server replies, the batch times out, or a
+        hedged (backup) request is due.
         """
         self._event = self._loop.create_future()
         timer = self._loop.call_later(self.wait_s(), self._wake)
@@ -74,8 +73,10 @@ class AsyncStoreLink:
         self._closed = False
 
     async def run(self, operation: Operation[T], until: float) -> T:
-        """Run ``operation``, a generator that yields requests for the store's servers: send the requests, pass it the
-        replies, and return its result.
+        """Run a read or write of the replicated key-value store, and return its result.
+
+        ``operation`` is a generator that yields requests. This method sends them to the servers, and
+        feeds the replies back in.
         """
         # `until` is the operation's deadline, on the monotonic clock.
         if self._closed:
@@ -83,11 +84,11 @@ class AsyncStoreLink:
         return await run_async(operation, partial(self._exchange, until))
 
     async def _exchange(self, until: float, step: Round | FetchNewMap) -> Any:
-        """Carry out one step of a store operation: send its requests to their servers in parallel, and return the
-        answers that arrive by the time ``until``.
+        """Send the requests in ``step`` to their servers in parallel, as one round trip of a quorum read or write.
+        Return the answers that arrive by the time ``until``.
         """
-        # If `step` is a `FetchNewMap` instead of a batch of requests, fetch and return the latest
-        # list of the store's nodes.
+        # `step` normally holds requests to send. A `FetchNewMap` is a special case, which asks this client to
+        # reload its list of servers.
         if type(step) is FetchNewMap:
             return await self._newer_map(step.epoch)
         assert type(step) is Round

@@ -46,8 +46,8 @@ class StoreConnections:
         """Send one round of requests to the store's servers, wait until enough have answered or the time is up, and
         return the answers by server.
         """
-        # A `FetchNewMap` step asks for the latest list of the store's nodes. A callback loads that list from the lock
-        # backend, so nothing is sent to the nodes themselves.
+        # `step` normally holds requests to send. A `FetchNewMap` is a special case, which only asks this client to
+        # reload its list of servers.
         if type(step) is FetchNewMap:
             return self._newer_map(step.epoch)
         assert type(step) is Round
@@ -148,12 +148,13 @@ class StoreConnections:
     # The following methods are called by the connection pool.
 
     def is_fresh(self) -> bool:
-        """Tell whether a pool may reuse this object, which holds one thread's connections to a store's servers.
+        """Return True, to tell the connection pool that this set of connections can be reused.
 
-        The answer is always True, because a broken connection is reopened automatically.
+        That is always the case, because a broken connection is reopened automatically.
         """
         if self._redis is not None:
-            # Read any replies that arrived after their operation had ended, because they show that a node is alive.
+            # Read any late replies to earlier requests. A `PROGRESS` event with a true value means that bytes arrived
+            # from the server, so the server is alive.
             for node, index, reply in self._redis.receive(0.0):
                 if index == PROGRESS and reply:
                     self._servers.health.mark_alive(node)
@@ -171,15 +172,14 @@ class StoreConnections:
 
 
 class StoreLink:
-    """The connections of one process to the servers of a store, shared by all threads."""
+    """A process's connections to the servers of a replicated key-value store. All its threads share them."""
 
     def __init__(self, servers: NodeServers, newer_map: Callable[[int], StoreMap]) -> None:
         """Set up access to the ``servers`` of a key-value store. Each connection is opened on first use.
 
         ``newer_map`` is a callback that loads the store's latest list of servers.
         """
-        # `newer_map` returns the store's latest list of nodes. It is called when a node reports that this
-        # client's list is outdated.
+        # `newer_map` is called whenever a server reports that this client's list of servers is outdated.
         self._servers, self._newer_map = servers, newer_map
         self._start()
 
@@ -190,10 +190,10 @@ class StoreLink:
         )
 
     def run(self, operation: Operation[T], until: float) -> T:
-        """Run an operation on the store's servers, and return its result. ``until`` is the
-        deadline, on the monotonic clock.
+        """Run a read or write of the replicated store on connections from the pool, and return its result.
 
-        Raise `Unavailable` if no connection becomes free by then.
+        ``until`` is the deadline, on the monotonic clock. Raise `Unavailable` if the pool has
+        no free connections by then.
         """
         pool = self._pool
         connections = pool.take(until - monotonic())
@@ -210,8 +210,10 @@ class StoreLink:
         return result
 
     def catch_up(self) -> None:
-        """Read the replies that slow servers sent after their operations had already returned. Such a late reply may
-        show that a server refused a write.
+        """Read the late replies that are waiting on idle connections.
+
+        A write returns as soon as a quorum has answered, so slower servers reply afterwards. Such a reply may show that
+        a server refused the write.
         """
         self._pool.check_idle()
 

@@ -182,8 +182,8 @@ class NodeHealth:
         vitals = self._all.get(name)
         if vitals is not None and vitals.failures:
             if vitals.openings:
-                # The node has missed writes, because this client sent it nothing while its circuit breaker was open. So
-                # prefer other nodes for reads, to give background maintenance time to bring it up to date.
+                # This replica's circuit breaker has been open (`openings`), so this client's writes have skipped it.
+                # Avoid reading from it for a while, until the background repair can bring it up to date.
                 self.set_aside(name, 3 * PROBE_S)
             vitals.failures = vitals.openings = 0
             vitals.is_on_trial, vitals.error = False, None
@@ -265,7 +265,6 @@ class NodeHealth:
 
     def is_suspect(self, name: str) -> bool:
         """Return whether reads should avoid a server, because it does not answer or may have missed writes."""
-        # Reads also avoid a server while it refuses writes.
         vitals = self._all.get(name)
         if vitals is None:
             return False
@@ -277,8 +276,9 @@ class NodeHealth:
         )
 
     def is_current(self, name: str) -> bool:
-        """Return whether the server ``name`` has probably received all writes. If so, a store that is used as a cache
-        may trust the values that it returns.
+        """Return whether the replica ``name`` is up to date, as far as this client knows.
+
+        A cache reads each key from only one replica, so it checks this before trusting a reply.
         """
         if self.all_well:
             return True
@@ -321,7 +321,7 @@ class NodeHealth:
         """Return the servers ``names`` in the order in which to ask them: randomized, but with
         faster ones likely to be first.
         """
-        # Nodes that do not answer, or may have missed writes, come last.
+        # Sort unresponsive or possibly stale servers to the end of the list, however fast they usually are.
         away, since = self._left_out(), self.now() - FRESH_S
 
         def rank(name: str) -> tuple[bool, bool, float]:

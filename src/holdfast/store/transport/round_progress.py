@@ -43,9 +43,6 @@ class RoundProgress:
     and how long to wait for the others.
     """
 
-    # `answers` are the answers so far, by node. `pending` are the nodes that have not answered yet, each with the time
-    # when its requests were sent.
-
     __slots__ = (
         "_connect_until",
         "_has_error",
@@ -63,7 +60,9 @@ class RoundProgress:
     )
 
     def __init__(self, round: Round, health: NodeHealth, until: float) -> None:
+        # The replies received so far to this batch of parallel requests, by server name.
         self.answers: dict[str, Any] = {}
+        # The servers that have not replied yet, each with the time when its requests were sent.
         self.pending: dict[str, float] = {}
         self._round, self._health = round, health
         now = health.now()
@@ -74,16 +73,17 @@ class RoundProgress:
         # These nodes still have to be sent the write request, even if enough other nodes have already confirmed it.
         self._must_send: set[str] = set()
         self._connect_until = 0.0
-        # Nodes whose write request is still waiting for a connection to open. Any that remain when this round ends
-        # are recorded as having missed a write.
+        # The servers that have not been sent their write yet, because the connection is still opening. If the client
+        # stops waiting before then, it notes that they missed a write.
         self._late_writes: set[str] = set()
         self._transferring: set[str] = set()  # nodes that are sending or receiving a large message
 
     # The networking code calls the following methods to tell this tracker when a request is sent, answered, or fails.
 
     def sent(self, name: str, size: int = 0) -> None:
-        """Record that requests of ``size`` bytes were sent to the server ``name``, and that its reply is now pending.
-        Large requests extend the deadline.
+        """Record that ``size`` bytes of requests were sent to the server ``name``, and that its reply is now pending.
+
+        If ``size`` is large, allow more time for the reply.
         """
         self.pending[name] = now = self._health.now()
         if self._late_writes:
@@ -94,7 +94,9 @@ class RoundProgress:
             self.until = min(self._until, max(self.until, now + self._round.within_s + size / BYTES_PER_S))
 
     def progressed(self, name: str) -> None:
-        """Extend the deadline for replies, because data is still being transferred to or from the server ``name``."""
+        """Allow the server ``name`` more time to answer its pending request, because bytes are
+        still being sent or received.
+        """
         if name in self.pending:
             self._transferring.add(name)
             self.until = min(self._until, max(self.until, self._health.now() + self._round.within_s))
@@ -111,8 +113,8 @@ class RoundProgress:
             until = now + self._health.connect_s(name)
             self.until = min(self._until, max(self.until, until))
             if writes:
-                # Keep waiting, even if enough other nodes answer, until this node's connection is open and the
-                # write has been sent to it.
+                # A write should reach every healthy replica, not just a quorum. So wait for this replica's connection
+                # to open, even if the others have already confirmed the write.
                 self._must_send.add(name)
                 self._connect_until = max(self._connect_until, until)
         self.pending[name] = now
@@ -147,8 +149,8 @@ class RoundProgress:
             return True
         if self._must_send and now < self._connect_until:
             return False
-        # A batch with no requests is used as a sleep, and must last until its deadline. Without the check of
-        # `self.answers`, it would count as fully answered at once.
+        # Callers sleep by sending no requests and waiting for the timeout. So "nothing is pending" must not end the
+        # wait, unless at least one answer has arrived.
         all_answered = not self.pending and self._hedge is None and bool(self.answers)
         return self._round.enough(self.answers) or all_answered
 
@@ -157,8 +159,8 @@ class RoundProgress:
         return self._health.now() >= self.until
 
     def wait_s(self) -> float:
-        """Return how many seconds the caller may wait for answers before it has to act, for example to ask
-        another server or to time out.
+        """Return how many seconds to block for the servers' replies to a batch of parallel requests. After that, the
+        caller must act, for example by asking another server or timing out.
         """
         now = self._health.now()
         due = self.until if self._hedge is None else min(self.until, self._hedge_at)
@@ -167,13 +169,13 @@ class RoundProgress:
         return max(0.0, due - now)
 
     def hedge(self) -> NodeRequests | None:
-        """Return backup requests to send to other replicas, because the servers asked so far are slow or have failed.
+        """Return hedged requests, which ask further replicas for the same data when the first
+        ones are slow or have failed.
 
-        Return None if it is too early for that, or if there are no backup requests. After they have been handed out
-        once, later calls return None too.
+        Return None if there is nothing to send now. A batch of requests is hedged at most once.
         """
-        # Another server has to be asked if those asked first are slow or have failed, or if
-        # their answers are not enough.
+        # `_hedge` is the function that builds backup requests for further replicas. It is None if backups are not
+        # wanted, or were already sent.
         if self._hedge is None:
             return None
         if self.pending and not self._has_error and self._health.now() < self._hedge_at:
@@ -182,12 +184,14 @@ class RoundProgress:
         return hedge(self.answers)
 
     def finish(self, silent_s: Callable[[str], float]) -> None:
-        """Stop waiting for replies to this batch of requests, and update the servers' health records.
+        """Stop waiting for replies to a batch of parallel requests, and record which servers timed out or
+        were never sent their write.
 
-        A server may be recorded as timed out, or as having missed a write that could not be sent to it.
-        ``silent_s(name)`` returns for how many seconds a server has been silent.
+        ``silent_s(name)`` returns how many seconds a server has been unresponsive. After a long silence, it counts as
+        timed out even before the deadline.
         """
-        # Only time spent waiting for a reply counts as silence, so `silent_s` returns 0 for an idle node.
+        # A server that has not replied has not necessarily timed out. The wait may have ended early, because
+        # enough other servers answered.
         if self.pending:
             is_late = self._health.now() >= self.until
             for name in self.pending:
@@ -255,9 +259,8 @@ class NodeReplies:
                 answer = error
             start += count
             if type(answer) is RecordsReply or type(answer) is ValuesReply:
-                # `answer.marker` is the node's status record, and names the Redis process that wrote it. If another
-                # process is running now, Redis has restarted and may have lost data. So discard the result, and treat
-                # the node as one that has not joined the store.
+                # Redis gets a new run ID when it restarts. If the ID saved on the server (in `marker`) is not the
+                # current one, a restart may have lost data. So replace the result with a refusal.
                 if answer.marker is not None and _run_id_in(answer.marker) != run_id:
                     answer = NodeRefusal(UNKNOWN_NODE)
             elif isinstance(answer, HoldfastError):

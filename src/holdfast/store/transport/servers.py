@@ -95,10 +95,10 @@ class NodeServers(NodeGroup[str]):
         return (run_id_of(identity).encode(),)
 
     def must_run(self, request: Any) -> bool:
-        """Tell whether ``request`` must be executed even if its caller has stopped waiting. The answer is True for
-        every request to a store's servers.
+        """Return True: in the replicated store, every ``request`` must be executed even if its caller has stopped
+        waiting. Lock clients, which share this interface, drop some such requests.
 
-        This way a write reaches a slow server even after a quorum of other servers has confirmed it.
+        This way a write still reaches a slow replica after a quorum has confirmed it.
         """
         return True
 
@@ -128,13 +128,15 @@ class NodeServers(NodeGroup[str]):
         if any(sign in text for sign in _NO_WRITES):
             self.health.refused_write(node)
 
-    # Nodes that are SQLite files need no connection, so their requests are executed directly.
+    # A replica of the key-value store can be a local SQLite file instead of a Redis server. It then needs no
+    # connection, and its requests are executed directly.
 
     def answer(self, node: str, requests: Sequence[NodeRequest]) -> list[Any] | HoldfastError:
-        """Execute ``requests`` directly on ``node``, a node of the store that is a local SQLite file instead of a Redis
-        server, and return the replies.
+        """Execute ``requests`` on the replica ``node``, and return the replies. This method is only for replicas that
+        are local SQLite files, not Redis servers.
         """
-        # The error is returned rather than raised if a request fails, or if `node` no longer belongs to the store.
+        # Failures are returned as exception objects, not raised. One such failure is that `node` has been
+        # removed from the list of servers.
         file = self.files.get(node)
         if file is None:
             return Unavailable(f"node {node!r} does not belong to the store any more")
@@ -207,8 +209,9 @@ class FileNode:
         try:
             with self.storage.transaction(writes=True):
                 if self._write_failed:
-                    # An earlier write failed, perhaps because the disk is full. An empty transaction would succeed even
-                    # then, so write a test row, which expires almost at once.
+                    # An earlier write failed, perhaps because the disk is full. To check whether writes
+                    # work again, write a real row that expires almost at once. An empty transaction would
+                    # succeed even on a full disk.
                     self.storage.put("trial", b"", bytes(TRIAL_BYTES), self.storage.now_ms() + 1)
             self._write_failed = False
             if shutil.disk_usage(self._path.parent).free < TRIAL_BYTES:

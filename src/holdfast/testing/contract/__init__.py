@@ -28,10 +28,10 @@ from .turnstiles import *  # noqa: E402, F403
 
 @pytest.fixture(params=["blocking", "asyncio"])
 def seats(request: pytest.FixtureRequest, store: DocumentStore) -> Iterator[Callable[..., Seat]]:
-    """Provide a factory of test clients, as a pytest fixture.
+    """Provide a pytest fixture that creates clients for the document store under test, and closes them after the test.
 
-    Each call of the factory returns a new client (`Seat`) of the document store under test, in an optional namespace.
-    The clients are closed after the test.
+    The fixture is a function that returns a new client (`Seat`) on each call. Its optional argument
+    is the client's namespace.
     """
     loop = Loop() if request.param == "asyncio" else None
     made: list[Seat] = []

@@ -29,7 +29,8 @@ def test_a_new_cell_is_empty_and_keeps_what_is_put(seat: Seat) -> None:
 
 def test_an_older_token_is_refused_from_the_opening_on(seat: Seat) -> None:
     old = seat.open("c", fence(5))
-    # A new lock holder registers its fencing token 6 with the stored value "c", but does not write yet.
+    # A new lock holder, with fencing token 6, opens the stored value "c" but does not write yet. That
+    # alone must lock out token 5.
     new = seat.open("c", fence(6))
     late = seat.put("c", fence(5), old.version, "1", b"late")
     assert (late.accepted, late.token) == (False, 6)
@@ -57,7 +58,8 @@ def test_a_resent_open_answers_as_before_and_a_late_one_changes_nothing(seat: Se
     first = seat.open("c", fence(5))
     assert seat.open("c", fence(5)) == first
     second = seat.open("c", fence(5, opening=2))
-    # Simulate a delayed duplicate of the first `open` request. It must be refused now that a second one has succeeded.
+    # The stored value "c" has now been opened for writing twice. If the network delivers a late duplicate of the first
+    # request, the backend must refuse it.
     assert not seat.open("c", fence(5)).accepted
     assert seat.put("c", fence(5, opening=2), second.version, "1", b"x").accepted
 

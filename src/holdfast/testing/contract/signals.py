@@ -103,8 +103,8 @@ def test_who_takes_over_from_the_dead_while_others_wait_is_wanted_too(seats: Cal
         last.enter(place, "c")
         if last.admitted(place) == ["a"]:
             break
-        # `successor` and `last` must both join the queue while "a" still holds the lock. The lease of "a" lasts only 1
-        # s, and a busy machine may be too slow for that. Start again with a new lock.
+        # The test needs two clients to queue behind the first holder before its 1-second lease expires. This machine
+        # was too slow for that, so try again with a new lock.
         number += 1
         place = Turnstile("lock", f"left {number}", 1)
     eventually(lambda: last.state(place, "c") is State.WAITING and last.admitted(place) == [f"b{number}"])
@@ -170,7 +170,8 @@ def test_room_that_one_ahead_takes_is_not_promised_to_the_next_as_well(seats: Ca
     holders.leave(THREE, "b")
     waiters.hears(ADMITTED, "c")
     holders.leave(MUTEX, "e")
-    # Notifications arrive in order. If one had been sent for "d", it would arrive before the one for "f".
+    # Check that the waiting request "d" was not granted. Notifications arrive in order, so a grant of "d" would arrive
+    # before the later grant of "f".
     waiters.hears(ADMITTED, "f")
     assert Signal(ADMITTED, "d") not in waiters.signals
     holders.leave(THREE, "a")
@@ -203,18 +204,18 @@ def test_a_waiter_that_was_evicted_is_not_told_of_a_turn(seats: Callable[..., Se
         evict(operator, "a")
     successor.hears(ADMITTED, "c")
     operator.leave(THREE, "e")
-    # Show that no notification was sent for the evicted request "b". Notifications arrive in order, so it is enough to
-    # wait for a later one: the grant of the same client's other request, "f".
+    # The evicted request "b" must never be granted. To be sure that no such notification is still on its way, wait for
+    # a later one to the same client. Notifications arrive in order.
     evicted.hears(ADMITTED, "f")
     assert Signal(ADMITTED, "b") not in evicted.signals
     assert evicted.state(MUTEX, "b") is State.GONE
 
 
 def evict(operator: Seat, id: str) -> None:
-    """Evict the lock request ``id`` from the queue of the lock that these tests share, as `holdfast evict` does.
+    """Evict the request ``id`` from the queue of the test lock `MUTEX`, as `holdfast evict` does. ``operator`` is the
+    client that does the evicting.
 
-    The client ``operator`` deletes the request, and then writes a tombstone for it. The tombstone keeps a delayed
-    duplicate of the request from joining the queue again.
+    The request is also marked as deleted, so that a delayed duplicate cannot rejoin the queue.
     """
     assert operator.leave(MUTEX, id)
     assert not operator.leave(MUTEX, id, tombstone=True)
@@ -248,8 +249,8 @@ def test_changes_are_announced_to_watchers_only(seats: Callable[..., Seat]) -> N
     watcher.watch(GROUP)
     member.enter(GROUP, member.claim("a", 0))
     watcher.hears(CHANGED, GROUP.address)
-    # Read the group's members, as a real client would after a notification. Changes made before this
-    # read are not reported again.
+    # Like a real client, the watcher reads the group's members after being told of a change. Any further notification
+    # from the backend must then be about a newer change.
     watcher.look(GROUP)
     watcher.signals.clear()
     member.leave(GROUP, "a")

@@ -49,7 +49,8 @@ def test_tokens_rise_in_admission_order_and_after_the_turnstile_emptied(seat: Se
 def test_a_semaphore_admits_what_fits_and_nobody_overtakes_a_heavy_one(seat: Seat) -> None:
     assert seat.enter(THREE, seat.claim("a", 2)).state is State.ADMITTED
     assert seat.enter(THREE, seat.claim("b", 2)).state is State.WAITING
-    assert seat.enter(THREE, seat.claim("c", 1)).state is State.WAITING  # would fit, but b came first
+    # 1 of the semaphore's 3 permits is free, but "b" came first.
+    assert seat.enter(THREE, seat.claim("c", 1)).state is State.WAITING
     seat.leave(THREE, "a")
     assert seat.admitted(THREE) == ["b", "c"]
 
@@ -124,9 +125,8 @@ def test_a_semaphore_shrinks_as_claims_leave(seat: Seat) -> None:
 def test_a_larger_size_lets_nobody_pass_a_waiting_claim_with_a_smaller_one(seat: Seat) -> None:
     for id in "abc":
         seat.enter(TWO, id)
-    # Each client states the semaphore's capacity in its own request: `TWO` and `FOUR` are the same
-    # semaphore. With capacity 4 there would be room for "d". But "d" must not overtake "c", which asked for
-    # capacity 2 and is still waiting.
+    # Clients may disagree about a semaphore's capacity. Here "d" uses the same semaphore with capacity 4 (`FOUR`),
+    # which would leave room for it. It still must not overtake "c", which is waiting with capacity 2.
     assert seat.enter(FOUR, "d", nowait=True).state is State.BUSY
     assert seat.enter(FOUR, "e").state is State.WAITING
     assert (seat.admitted(TWO), seat.waiting(TWO)) == (list("ab"), list("ce"))
@@ -156,8 +156,8 @@ def test_waiting_claims_are_told_when_their_size_lets_them_in(seats: Callable[..
     holder.enter(TWO, "b")
     smaller.enter(TWO, "c")
     larger.enter(FOUR, "d")
-    # A real client may subscribe to notifications only after it has joined the queue. It then renews its request, to
-    # learn of anything that it missed in between. Imitate that for the waiting request "d".
+    # A real client that subscribes to notifications late refreshes its queued request, in case it has missed one. Do
+    # the same for the waiting request "d".
     larger.renew(FOUR, larger.claim("d"))
     (smaller if leaves == "c" else holder).leave(TWO, leaves)
     larger.hears(ADMITTED, "d")
@@ -320,7 +320,8 @@ def test_a_look_shows_who_and_since_when(seat: Seat) -> None:
     assert (a.id, a.token, a.weight, a.admitted, a.owner, a.payload) == (
         "a", entered.token, 2, True, "host:1", b"\x00pay",
     )  # fmt: skip
-    # Some servers report ages in whole seconds, or by a clock of their own.
+    # `age_s` is the age of the semaphore request. Allow 5 seconds of slack, because some backends measure it in whole
+    # seconds or by their own clock.
     assert 0 <= a.age_s < monotonic() - began + 5
     assert 0 < a.remaining_s <= 39.0
     assert (b.id, b.admitted) == ("b", False)

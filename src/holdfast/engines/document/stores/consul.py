@@ -149,8 +149,8 @@ class ConsulStore(DocumentStore):
 
     def _connect(self, pool: ConnectionPool[ApiConnection], timeout_s: float, waits: bool) -> ApiConnection:
         try:
-            # `waits` is true for a long-running request that waits for a key to change. Such a request must not hold up
-            # short ones. So it does not wait for a pooled connection to become free, but opens an extra one.
+            # A long poll (`waits=True`) must not hold up short requests. So if all pooled connections are busy, it
+            # opens an extra one instead of queuing for one.
             connection = pool.take(timeout_s, waits=not waits)
         except OSError as error:
             if isinstance(error, HoldfastError):

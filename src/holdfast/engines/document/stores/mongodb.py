@@ -142,7 +142,7 @@ class MongoStore(DocumentStore):
             raise _converted(error, writes) from error
 
     def _documents(self, *, opens: bool = True) -> Any:
-        """Return the MongoDB collection that contains the documents."""
+        """Return the MongoDB collection in which holdfast stores its locks and values. Connect first if necessary."""
         with self._mutex:
             if self._client is None:
                 if self._is_closed and not opens:

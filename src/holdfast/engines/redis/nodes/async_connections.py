@@ -148,8 +148,9 @@ class AsyncNodeConnections(Generic[K]):
     def raise_refusal(self) -> None:
         """Raise an exception if a background task found a configuration error while connecting to a Redis server. Each
         such error is raised only once.
+
+        For example, two of the configured addresses may lead to the same server.
         """
-        # An example of such an error is that two of the configured addresses lead to the same Redis server.
         refusal, self._refusal = self._refusal, None
         if refusal is not None:
             raise refusal

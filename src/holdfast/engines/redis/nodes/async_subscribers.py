@@ -26,9 +26,7 @@ class AsyncNodeSubscribers(Generic[K]):
         self._connections: dict[K, SharedRedisConnection] = {}
 
     def start(self) -> None:
-        """Start an asyncio task that receives pub/sub messages for each Redis server that
-        does not have such a task yet.
-        """
+        """Make sure that each Redis server has an asyncio task that receives its pub/sub messages."""
         for node in list(self._targets):
             if node not in self._tasks:
                 self._tasks[node] = asyncio.create_task(self._run(node), name="holdfast-signals")

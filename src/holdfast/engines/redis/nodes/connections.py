@@ -70,8 +70,8 @@ class NodeConnection(RedisConnection, Generic[K]):
             self.close()
             raise
         self.sock.settimeout(0)
-        # This is used to measure how long the server has been unresponsive. It is set to the current time whenever data
-        # arrives, or a request is sent on an idle connection.
+        # The time from which the server's silence is measured. It is reset when data arrives. It is also reset when an
+        # idle connection sends a request, because no reply was due until then.
         self.received_at = 0.0
         # The requests that await a reply, oldest first, as (request, index in its batch, number of the batch).
         self.unanswered: deque[tuple[Any, int, int]] = deque()
@@ -152,14 +152,11 @@ class NodeConnection(RedisConnection, Generic[K]):
     def _resend_if_script_unknown(
         self, request: Any, index: int, request_round: int, round: int, reply: ErrorReply
     ) -> bool:
-        """Resend the Lua script call ``request`` with its source code, if the error ``reply`` says that Redis does not
-        know the script (NOSCRIPT). Return whether it was resent.
+        """Resend the Lua script call ``request`` with its source code, if Redis's ``reply`` is a NOSCRIPT error.
+        Return whether it was resent.
 
-        Requests are sent in numbered batches. ``round`` is the number of the current batch. ``request`` was sent in
-        batch ``request_round``, at position ``index``.
-
-        Nobody waits for replies to earlier batches. Their requests are resent only if they must still take effect,
-        like the release of a lock.
+        The request was item ``index`` of batch number ``request_round``. If that is not the current batch, ``round``,
+        it is resent only if it must still take effect, like the release of a lock.
         """
         if not is_unknown_script(reply):
             self._group.error_reply(self._node, self.generation, reply.text)
@@ -257,8 +254,11 @@ class NodeConnections(Generic[K]):
         return outcome
 
     def send(self, node: K, requests: Sequence[Any]) -> HoldfastError | None:
-        """Send requests to a server without waiting for their replies."""
-        # Returns None, `NOT_CONNECTED` if there is no connection, or the exception if the connection was lost.
+        """Send requests to a server without waiting for their replies.
+
+        Return None on success. If the Redis server is not connected or the connection breaks, return an error
+        instead of raising it.
+        """
         connection = self.open.get(node)
         if connection is None:
             return NOT_CONNECTED
@@ -325,7 +325,9 @@ class NodeConnections(Generic[K]):
         return any_unsent
 
     def end_round(self) -> None:
-        """End the current round of requests to the servers, so that replies which still arrive for it are ignored."""
+        """Stop waiting for the current batch of requests to the Redis servers. Late replies to
+        that batch will be ignored.
+        """
         self._round += 1
 
     def silent_s(self, node: K) -> float:
@@ -351,9 +353,9 @@ class NodeConnections(Generic[K]):
         return unknown
 
     def is_fresh(self) -> bool:
-        """Tell the connection pool that this set of Redis connections can be reused.
+        """Return whether this set of Redis connections can be reused after lying idle in a pool.
 
-        The result is always True, because this method first closes any connections that broke while they were idle.
+        It always can: broken connections are closed here, and reopened when they are needed.
         """
         self.receive(0.0)
         return True

@@ -105,10 +105,11 @@ class NodeGroup(Generic[K]):
         """
 
     def connection_lost(self, node: K, generation: int, error: HoldfastError, unanswered: Sequence[Any]) -> None:
-        """Handle the loss of the connection to the server ``node``.
+        """Handle the loss of the connection to the Redis server ``node``. ``unanswered`` lists the
+        requests that got no reply.
 
-        ``generation`` is the value that ``generations[node]`` had when the connection was opened, and ``unanswered``
-        lists the requests that got no reply.
+        ``generation`` is the number of forced reconnects to that server before this connection was opened. It tells an
+        outdated connection from a current one.
         """
 
     def error_reply(self, node: K, generation: int, text: str) -> None:
@@ -119,5 +120,6 @@ class NodeGroup(Generic[K]):
         connection that got the error. Errors from older generations are ignored.
         """
         if error_code(text) in NO_PRIMARY and self.generations[node] == generation:
-            # Connect again, because the node's host name may now lead to another server.
+            # Incrementing this counter forces a reconnect. The server is no longer a primary, but its host name
+            # may now lead to the new one.
             self.generations[node] = generation + 1

@@ -30,14 +30,13 @@ def greeting(group: NodeGroup[K]) -> tuple[bytes, int]:
 
 
 def identify(replies: list[Any], where: str, kind: str) -> ServerIdentity:
-    """Check that the Redis server at ``where`` is usable. Return its run id, whether it syncs writes to disk, and
-    whether it was once a replica.
+    """Check that the Redis server at ``where`` is usable, given its ``replies`` to INFO and CONFIG GET. Return a
+    `ServerIdentity` that describes it.
 
-    ``replies`` are the server's replies to INFO and CONFIG GET. ``kind`` is the word that error messages use for the
-    whole set of servers: "quorum" or "store".
+    ``kind`` only appears in error messages, as in "a quorum needs a newer Redis".
 
     Raises `Unavailable` if the server did not reply, is a replica, or is still loading its data. Raises `Misuse` or
-    `Unsupported` if the server is unsuitable.
+    `Unsupported` if its version or configuration is unsuitable.
     """
     info, config = map(reply_or_error, replies[:2])
     for reply in (info, config):

@@ -130,7 +130,7 @@ class NodeSubscribers(Generic[K]):
         self._closing = threading.Event()
 
     def start(self) -> None:
-        """Start a thread for each server that has none yet."""
+        """Make sure that each Redis server has a thread that receives its pub/sub messages."""
         for node in list(self._targets):
             if node not in self.threads:
                 thread = threading.Thread(target=self._run, args=(node,), name="holdfast-signals", daemon=True)

@@ -66,16 +66,17 @@ class Workload:
 
     @classmethod
     def owns(cls, key: str) -> bool:
-        """Return whether the lock or stored value named ``key`` belongs to this test workload."""
-        # Return False for data that the workload keeps in an ordinary file. A file has no fencing, so lost updates are
-        # expected there. The test report lists them apart from the workload's violations.
+        """Return whether this test workload uses a lock or a value on the server with the name ``key``.
+
+        Data in ordinary files does not count. Files cannot check fencing tokens, so lost updates are expected there.
+        """
         return key in cls.turnstiles or bool(cls.fenced and key.startswith(cls.fenced))
 
     @classmethod
     def finals(cls, client: Client, options: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        """Read the final state of this workload's stored values. This is called once the test is over.
+        """Read the data that this workload left on the server, once the fault-injection test is over.
 
-        Yield each value as a dict, to be recorded in the test's history as a "final" event.
+        Yield one dict per stored value. Each is added to the test's event log as a "final" event.
         """
         yield from ()
 
@@ -89,11 +90,11 @@ class Workload:
 
     @contextlib.contextmanager
     def holding(self, key: str, take: Callable[[], Lease], weight: int = 1) -> Generator[Lease | None]:
-        """Acquire the lock ``key`` by calling ``take``, hold it during the ``with`` block, and record in the
-        test's history when it was held.
+        """Hold the lock ``key`` during a ``with`` block, and record that in the test's event log.
+
+        ``take()`` must acquire the lock, with ``weight`` permits if it is a semaphore. Yield the lease, or None if
+        acquiring failed.
         """
-        # Yields the lease, or None if the lock could not be acquired. `weight` is how much of the lock's capacity is
-        # requested, such as two permits of a semaphore.
         self.recorder.ask(key, weight)
         try:
             lease = take()

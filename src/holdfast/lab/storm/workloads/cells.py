@@ -26,10 +26,10 @@ MOST_PUTS = 3
 
 
 class CellWorkload(Workload):
-    """A test in which processes write a stored value that only the latest holder of a lock may change."""
+    """A test in which processes write a stored value that only the latest holder of a lock may change.
 
-    # The value is stored in a holdfast cell. Processes sometimes also try to change it after their lease has ended, to
-    # test that such writes are refused.
+    Processes sometimes also write after their lease has ended, to test that stale writes are refused.
+    """
 
     name = "cells"
     title = "write and read a value that a lock protects, sometimes after the lease has ended"
@@ -66,14 +66,14 @@ class CellWorkload(Workload):
         with self.recorder.call("read", KEY) as done:
             found = self.cell.read([])
             done["value"] = _text(found.value)
-            # With the quorum engine (several independent Redis servers), a read may return an outdated version number,
-            # so the version is not recorded.
+            # Do not log the value's version number if the test runs on a quorum of Redis servers. There, a read may
+            # return an outdated version number.
             if self.client.capabilities.engine != "quorum":
                 done["version"] = found.version
 
     def _write_some(self, lease: Lease) -> None:
-        """Open the test's cell (a stored value) under ``lease``, and write to it a random number of
-        times, recording each operation.
+        """Use ``lease`` to get write access to the value that a fault-injection test's processes share. Then write it a
+        random number of times, and log each operation.
         """
         self.former = claim_state = claim_state_of(self.client.session, lease)
         with self.recorder.call("open", KEY, **_opening_fields(claim_state)) as done:
@@ -85,13 +85,13 @@ class CellWorkload(Workload):
             self._put(opened, done["id"])
 
     def _open_late(self, former: ClaimState) -> None:
-        """Test that the server rejects a stale lock holder: try to become the writer of a lock-protected value, using
-        the lease ``former``, which has ended.
+        """Request write access to a lock-protected value with ``former``, a lease that has already ended. This tests
+        how the server treats a stale lock holder.
 
-        The result is recorded in the test's history.
+        The result goes into the test's event log.
         """
-        # The aim is to test how the server treats a former lock holder. The public API would raise an error without
-        # asking the server, so bypass it and send the request directly.
+        # This test asks for write access with a lease that has ended, to see how the server reacts. The public API
+        # would refuse without contacting the server, so call the backend directly.
         session, given = self.client.session, _opening_fields(former)
         former.openings += 1
         fence = Fence(former.turnstile.address, former.token, former.claim.id, former.openings)
@@ -105,10 +105,9 @@ class CellWorkload(Workload):
             done |= {"value": _text(reply.value), "version": reply.version}
 
     def _put(self, opened: OpenCell, call: str) -> None:
-        """Write a new, unique string to a lock-protected value, and record the write in the test's history.
+        """Write a unique string through the handle ``opened``, and add the write to a fault-injection test's event log.
 
-        A lock holder must open such a value before it can write. ``opened`` is the handle that the "open" operation
-        returned, and ``call`` is the id of that operation in the history.
+        ``call`` is the id of the logged operation that created the handle.
         """
         value = f"{self.member.who}-{next(self._numbers)}"
         with self.recorder.call("put", KEY, under=call, value=value) as done:

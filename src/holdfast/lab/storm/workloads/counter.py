@@ -16,12 +16,11 @@ FENCED, BARE = "cell counter", "file counter"
 
 
 class Counter(KeptTwice):
-    """A workload for fault-injection tests, in which processes repeatedly increment shared
-    counters while holding a lock.
-    """
+    """A fault-injection test in which processes increment two shared counters while holding a lock.
 
-    # There are two counters, for comparison. The counter on the server uses fencing tokens, and must never lose an
-    # acknowledged increment. The counter in an ordinary file has no fencing, and may lose some.
+    One counter is protected by fencing tokens, and must never lose an acknowledged increment. The other is in an
+    ordinary file, for comparison, and may lose some.
+    """
 
     name = LOCK
     title = "read, add one, write back, under a lock"

@@ -17,9 +17,10 @@ FENCED = "cell partition"
 
 
 class Shares(Workload):
-    """A test in which processes share partitions, and save a checkpoint for each partition.
+    """A fault-injection test in which processes divide a fixed set of partitions (shards) among themselves. Each owner
+    keeps saving a counter for its partitions.
 
-    A partition must never have two owners at once, and no acknowledged checkpoint may be lost.
+    A partition must never have two owners at once, and no acknowledged save may be lost.
     """
 
     name = "partitions"
@@ -34,10 +35,10 @@ class Shares(Workload):
         self.partitions = client.partitions(NAME, COUNT, ttl_s=self.member.ttl_s)
 
     def turn(self) -> None:
-        """Join the processes that share the test's partitions. Then repeatedly pick a partition that this process owns,
-        and increment its counter.
+        """Run this process's part in a fault-injection test of sharding, until the test ends.
 
-        Other workloads do one iteration per call of `turn`. This one loops until the test ends.
+        Join a group of processes that divide the partitions (shards) among themselves. Each partition has a counter.
+        Keep incrementing the counters of this process's partitions.
         """
         revoked = self._on_revoked
         with self.partitions.join(on_revoked=revoked, name=self.member.who) as share:
@@ -52,12 +53,11 @@ class Shares(Workload):
                         done["value"] = value
 
     def _on_revoked(self, number: int) -> None:
-        """Write to the test's history that this process is giving up partition ``number``.
-
-        This callback runs when the partition is revoked, just before the process releases it.
+        """Write to a fault-injection test's event log that this process is about to release the partition (shard)
+        ``number``. This callback runs when the partition is revoked.
         """
-        # Record the release before it happens. If we recorded it afterwards, the test could pause this process in
-        # between. The history would then show it as the owner when it no longer was.
+        # Log the release of the partition before it happens. Otherwise, a pause between the two steps would make the
+        # test's log show this process as the owner for too long.
         self.recorder.releasing_key(f"partition:{NAME}/{number}")
 
     @classmethod

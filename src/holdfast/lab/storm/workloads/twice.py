@@ -15,17 +15,15 @@ WORK_S = 0.02
 
 
 class KeptTwice(Workload):
-    """The base class of test workloads that keep the same data twice, and change both copies under one lock.
+    """The base class of test workloads that show what fencing tokens prevent.
 
-    One copy is a cell (a stored value that refuses writes from former holders of the lock), and
-    the other is a plain file.
+    They make each update twice under one lock: on the server, which checks the tokens, and in an ordinary file, which
+    does not.
     """
-
-    # `self.file` is the unprotected copy of the data, on the local disk. A former lock holder can still overwrite it,
-    # so updates to it can be lost.
 
     def __init__(self, member: StormMember) -> None:
         super().__init__(member)
+        # A local file does not check fencing tokens. A process that has lost the lock can still overwrite it.
         self.file = RegisterFile(member.folder, self.name)
 
     def prepare(self, client: Client) -> None:
@@ -38,10 +36,9 @@ class KeptTwice(Workload):
                 self.change(lease)
 
     def change(self, lease: Lease) -> None:
-        """Make one update, such as incrementing a counter, in both copies of the test's data. The caller holds the
-        lock, and passes its ``lease``.
+        """Apply one update, such as an increment, while holding the lock's ``lease``.
 
-        One copy is on the server, which checks fencing tokens. The other is in an ordinary file, and shows what
-        goes wrong without that check.
+        To show what fencing tokens prevent, apply it twice: on the server, which checks the tokens, and in an
+        ordinary file, which does not.
         """
         raise NotImplementedError

@@ -265,7 +265,7 @@ class ApiConnection:
 
 
 def parsed(data: bytes) -> dict[str, Any]:
-    """Parse the JSON object in a reply of the API server."""
+    """Parse the JSON object in a reply from the Kubernetes API server."""
     try:
         found: Any = json.loads(data)
     except ValueError:

@@ -168,7 +168,7 @@ def _with_paths(fields: dict[str, Any], folder: Path) -> dict[str, Any]:
     found = dict(fields)
     found |= {name: str(folder / fields[name]) for name in names if fields.get(name)}
     login = found.get("exec")
-    if login and os.path.dirname(login["command"]):  # without a folder, the PATH is searched
+    if login and os.path.dirname(login["command"]):  # a bare command name is looked up in PATH
         found["exec"] = {**login, "command": str(folder / login["command"])}
     return found
 

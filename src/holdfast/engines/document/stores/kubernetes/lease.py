@@ -20,8 +20,8 @@ select objects by this label.
 
 
 def lease_of(key: str, text: str, version: Any) -> dict[str, Any]:
-    """Build the Kubernetes Lease object that stores the document ``text`` under ``key``. The
-    text is kept in an annotation.
+    """Build a Kubernetes Lease object that serves as a key-value record. ``key`` goes into the object's name, and
+    ``text`` into an annotation.
     """
     metadata = {"name": PREFIX + key, "labels": {KEY: label_of(key)}, "annotations": {DOCUMENT: text}}
     if version is not None:
@@ -40,9 +40,9 @@ def document_in(lease: dict[str, Any]) -> Document:
 
 
 def label_of(key: str) -> str:
-    """Return the Kubernetes label value under which a stored document can be found.
+    """Return the label by which to find the Kubernetes Lease object that stores the record ``key``.
 
-    The label is the last dot-separated part of ``key``, cut to its last 63 characters.
+    The label is the part of ``key`` after the last dot, cut to its last 63 characters.
     """
     return key.rpartition(".")[2][-63:]
 

@@ -41,7 +41,8 @@ class KubernetesStore(DocumentStore):
 
     name = "kubernetes"
     is_reentrant = True
-    # Each document is stored in an annotation, and Kubernetes limits an object's annotations to 256 KiB in total.
+    # The size limit for one stored record. A record is kept in an annotation, and Kubernetes allows 256 KiB
+    # of annotations per object.
     most_bytes = 256 * 1024 - 1024
 
     def __init__(self, target: Any = "kubernetes://", *, namespace: str = "") -> None:

@@ -49,11 +49,11 @@ request watches all of holdfast's objects in the namespace.
 
 
 class LeaseWatch(DocumentWatch):
-    """A watch on the Lease objects of a Kubernetes cluster, which reports their changes from a background thread.
+    """A watch on Kubernetes Lease objects, which reports their changes from a background thread.
 
-    Only one watch request is open at a time, and the server begins each reply with the current state of the objects. So
-    nothing is missed between two requests or while the server restarts, and there is no need to resume from a resource
-    version that the server may have discarded (410 Gone).
+    It has one watch request open at a time. Each new request starts with the objects' current state, so it
+    catches up on changes since the previous one. It never resumes from a resource version, which the server may
+    have discarded (410 Gone).
     """
 
     def __init__(self, api: ApiServer, path: str, report: Callable[[str, Document | None], None]) -> None:
@@ -138,7 +138,7 @@ class LeaseWatch(DocumentWatch):
                 self._wake.get(0)
 
     def _is_idle(self) -> bool:
-        """Return whether this watch has no Kubernetes Lease objects left to report on."""
+        """Return whether no Kubernetes Lease objects need to be watched any more."""
         with self._mutex:
             self._covers = lambda label: False
             oldest = monotonic() - LINGER_S

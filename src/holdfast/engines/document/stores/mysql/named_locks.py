@@ -46,7 +46,8 @@ class NamedLocks(AdvisoryLocks):
 
 
 def _lock_name(claim_id: str) -> str:
-    """Return the name of the MySQL advisory lock that belongs to the queue entry ``claim_id``. The next client in
-    the queue waits on that lock.
+    """Return the MySQL advisory lock name for the lock request ``claim_id``.
+
+    Each waiting client holds one such advisory lock. Releasing it wakes the client that is next in line.
     """
     return "holdfast:" + (claim_id if len(claim_id) <= 48 else hashlib.blake2b(claim_id.encode()).hexdigest()[:48])

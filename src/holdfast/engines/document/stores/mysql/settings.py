@@ -18,7 +18,8 @@ def settings_of(connection: Any) -> dict[str, Any]:
     database: str | bytes | None = connection.db
     if not database:
         raise Misuse("the given PyMySQL connection names no database: pass database=… to pymysql.connect()")
-    # Newer releases of PyMySQL have a context for TLS even if the user asked for none.
+    # Find out whether the user asked for TLS. In newer releases of PyMySQL, `ssl` can be set even if they did not, so
+    # prefer `_ssl_required` where it exists.
     wants_tls = getattr(connection, "_ssl_required", connection.ssl)
     settings = {name: getattr(connection, name) for name in ("host", "port", "user", "password", "unix_socket")}
     settings["database"] = database.decode(connection.encoding) if isinstance(database, bytes) else database
