@@ -132,7 +132,7 @@ def show_modes(mode: RankedChoice[ModeOnDeployment]) -> None:
     queue = found["Queue"]
     others = ", ".join(f"{one.strategy} {one.handovers_per_s:,.0f}" for one in found.values() if one is not queue)
     show_text(
-        f"  polling is not recommended, because it is slower: with {queue.waiters} waiters, the queue handed "
+        f"  polling is not recommended: with {queue.waiters} waiters, the queue handed "
         f"over the lock {queue.handovers_per_s:,.0f} times a second, compared with {others} (holdfast bench "
         "waiting measures this)"
     )

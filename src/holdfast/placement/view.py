@@ -117,7 +117,8 @@ class PlacementView(Lookup):
         """
         raise Unsupported(
             f"{type(self).__name__} assigns keys to nodes one by one, not by ranges of hashes as HashRing "
-            "does: to plan a data migration, list the keys with plan(after, keys=...)"
+            "does: to plan a data migration, list the keys with plan(after, keys=...), or pass them to "
+            "`holdfast plan` on stdin"
         )
 
     def _order(self, table: Table, key_hash: int) -> Iterator[str]:
