@@ -209,7 +209,7 @@ def test_keys_of_all_partitions_are_listed_in_order(dynamodb_url: str, monkeypat
     [
         (
             "dynamodb://key:secret@eu-west-1/locks",
-            "has no password or user name, so remove them: boto3 takes the credentials",
+            "must not contain a password or user name, so remove them: boto3 takes the credentials",
         ),
         ("dynamodb://eu-west-1/a/b", "is not a valid DynamoDB table name"),
         ("dynamodb://eu-west-1/locks?create=1", "create= must be true or false"),
@@ -235,5 +235,8 @@ def test_a_missing_bucket_or_key_is_no_outage(minio_session: S3Server, monkeypat
         hf.lock("x").acquire()
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
-    with holdfast.connect(minio_session.new_url()) as hf, pytest.raises(Misuse, match="see the settings of boto3"):
+    with (
+        holdfast.connect(minio_session.new_url()) as hf,
+        pytest.raises(Misuse, match="check that boto3 has a valid region and credentials"),
+    ):
         hf.lock("x").acquire()

@@ -68,29 +68,30 @@ def shop(redis_session: RedisServer, redis_url: str, tmp_path: Path) -> Iterator
 
 
 def test_a_beat_that_is_asked_hands_over_and_stays_out(shop: Beats) -> None:
-    shop.beat("first", "beat leads")
-    shop.beat("second", "stands by")
+    shop.beat("first", "beat has won")
+    shop.beat("second", "is on standby")
     with holdfast.connect(shop.url) as hf:
         hf.election("celery-beat:shop").hand_over(timeout_s=60, stay_out_s=3600)
-    shop.until("second", "beat leads")
+    shop.until("second", "beat has won")
     assert "asks Celery beat to hand over" in shop.said("first")
-    assert shop.said("first").count("beat leads") == 1
+    assert shop.said("first").count("beat has won") == 1
 
 
 @pytest.mark.slow
 def test_one_schedules_and_the_next_goes_on_where_it_was_cut_off_or_stopped(shop: Beats) -> None:
-    first = shop.beat("first", "beat leads")
-    second = shop.beat("second", "stands by")
+    first = shop.beat("first", "beat has won")
+    second = shop.beat("second", "is on standby")
     shop.until_sent(5)
-    assert "beat leads" not in shop.said("second")
+    assert "beat has won" not in shop.said("second")
     first.send_signal(signal.SIGSTOP)  # to the second it is as dead as one that was killed
-    shop.until("second", "beat leads")
+    shop.until("second", "beat has won")
     shop.until_sent(5)
     first.send_signal(signal.SIGCONT)
-    eventually(lambda: "stands by" in shop.said("first").partition("beat leads")[2])  # it saw that it leads no more
+    # it saw that it leads no more
+    eventually(lambda: "is on standby" in shop.said("first").partition("beat has won")[2])
     second.terminate()
     assert second.wait(40) == 0
-    eventually(lambda: shop.said("first").count("beat leads") >= 2)
+    eventually(lambda: shop.said("first").count("beat has won") >= 2)
     shop.until_sent(5)
     first.terminate()
     assert first.wait(40) == 0
@@ -109,5 +110,10 @@ def test_beat_refuses_an_engine_that_other_machines_cannot_see(
     sqlite_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HOLDFAST_URL", sqlite_url)
-    with Celery("shop") as app, pytest.raises(Unsupported, match="scope='fleet' was requested: use the URL"):
+    with (
+        Celery("shop") as app,
+        pytest.raises(
+            Unsupported, match=r"scope='fleet' was requested, but .*: to share them more widely, use the URL"
+        ),
+    ):
         LeaderScheduler(app, lazy=True)

@@ -52,12 +52,12 @@ def test_a_lock_by_flags_comes_with_its_code_its_reasons_and_its_runner_up(on: C
         "Why: it meets all requirements",
         "  to set up: nothing",
         "Runner-up: ",
-        "Note: write the data through a cell",
+        "Note: keep the data in a cell",
         "Ruled out:\n",
         "  Redis with Sentinel: restart: a replica takes over",
         "How to take the lock:\n  wait in the queue each time: ",
-        "not by polling",
-        "Other locks on this engine, with 8 processes",
+        "polling is not recommended",
+        "Other locks on this engine, in hand-overs per second when 8 processes",
         "--survive restart,node --sites 1 --site-loss stop --running etcd",
         "Figures: python -m bench.choosing",
     ):
@@ -160,7 +160,7 @@ def test_without_a_terminal_and_without_flags_it_says_which(on: Commands) -> Non
     done = on.run("choose", "lock")
     assert (done.code, done.out, done.err.count("\n")) == (2, "", 1)
     assert "add --machines one|many (Where do" in done.err
-    assert "--double waste|cell|token|unguarded (What happens if" in done.err
+    assert "--double waste|cell|token|unguarded (After a lease has expired" in done.err
 
 
 def test_a_wrong_value_is_one_line_that_lists_what_is_known(on: Commands) -> None:
@@ -184,8 +184,8 @@ ONE = ("lock", "--machines", "one", "--double", "waste")
         ),
         (("lock", "--contenders", "0"), "from 1 to"),
         (("lock", "--hold-ms", "nan"), "not nan"),
-        ((*ONE, "--engine", "redis://localhost"), "give both"),
-        ((*ONE, "--measure", "--engine", "memory://"), "one process"),
+        ((*ONE, "--engine", "redis://localhost"), "add --measure, or leave out --engine"),
+        ((*ONE, "--measure", "--engine", "memory://"), "a single process"),
         ((*ONE, "--measure", "--engine", "redsi://x"), "'redsi'"),
         (("ring", "-n", "0"), r"from 1 to 1e\+06, not 0"),
         (("ring", "-n", "no-such-file"), "there is no such file"),
@@ -210,7 +210,7 @@ def test_measured_on_the_embedded_engine_in_a_folder_that_goes_again(on: Command
     assert here["key"] == "sqlite"
     assert here["pair_s"] > 0
     assert found["sources"]["here"].startswith("measured now: Python 3.")
-    assert "holdfast: measuring sqlite: takeover from a killed holder" in done.err
+    assert "holdfast: measuring sqlite: how soon a waiting client gets a lock after its holder is killed" in done.err
     assert sorted(on.folder.iterdir()) == before
 
 

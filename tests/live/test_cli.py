@@ -383,7 +383,7 @@ def test_a_full_disk_is_one_clear_line(on_sqlite: Commands) -> None:
     with open("/dev/full", "wb") as full:
         done = on_sqlite.run("status", "--json", stdout=full)
     assert done.code == 1
-    assert done.complaint == "holdfast: input or output: No space left on device"
+    assert done.complaint == "holdfast: error with input or output: No space left on device"
 
 
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")

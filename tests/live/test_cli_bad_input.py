@@ -39,7 +39,11 @@ WRONG_CALLS: list[tuple[tuple[str, ...], int, str]] = [
     (("run", "y", "--ttl", "-1", *CMD), 2, "is not a duration"),
     (("run", "y", "--ttl", "nan", *CMD), 2, "is not a duration"),
     (("run", "y", "--ttl", "inf", *CMD), 2, "ttl_s"),
-    (("run", "y", "--ttl", "soon", *CMD), 2, "'soon' is not a duration; write it as in 90"),
+    (
+        ("run", "y", "--ttl", "soon", *CMD),
+        2,
+        "'soon' is not a duration; give a number of seconds, or a number with a unit",
+    ),
     (("run", "y", "--timeout", "-1", *CMD), 2, "is not a duration"),
     (("run", "y", "--timeout", "nan", *CMD), 2, "is not a duration"),
     (("run", "y", "--grace", "-1", *CMD), 2, "is not a duration"),
@@ -57,11 +61,11 @@ WRONG_CALLS: list[tuple[tuple[str, ...], int, str]] = [
     # CMD
     (("run", "y"), 2, "Missing argument 'CMD...'"),
     (("run", "y", "-c", "touch ran"), 2, "holdfast run NAME -- sh -c 'a | b'"),
-    (("run",), 2, "holdfast run --help shows how"),
+    (("run",), 2, "for usage, see holdfast run --help"),
     (("run", "y", "--", "no-such-command"), 127, "cannot run 'no-such-command': command not found"),
-    (("run", "y", "--", "touch ran"), 127, "a command line for the shell begins with sh -c: sh -c 'touch ran'"),
+    (("run", "y", "--", "touch ran"), 127, "to run this as a shell command, write: sh -c 'touch ran'"),
     (("run", "y", "--", "."), 126, "."),
-    (("each", "j", "--", "touch", "ran"), 2, "CMD needs {}"),
+    (("each", "j", "--", "touch", "ran"), 2, "CMD needs the placeholder '{}'"),
     (("each", "j", "--", "no-such-command", "{}"), 127, "cannot run 'no-such-command': command not found"),
     # input
     (("each", "j", "--input", ".", *EACH), 2, "directory"),
@@ -79,8 +83,12 @@ WRONG_CALLS: list[tuple[tuple[str, ...], int, str]] = [
     (("run", "y", "--engine", "redis://h/db1", *CMD), 2, "must be a number, not 'db1'; write it as in redis://host"),
     (("run", "y", "-n", "--", "touch", "ran"), 2, "to give up at once, as flock -n does, use --timeout 0"),
     (("lead", "y", "--state", "/no/folder/x", *CMD), 2, "the state file /no/folder/x cannot be written: No such file"),
-    (("run", "y", "-s", "-n", "2", *CMD), 2, "--shared, --exclusive and -n exclude one another"),
-    (("run", "y", "--engine", "memory://", *CMD), 2, "the memory engine shares locks within one process only"),
+    (
+        ("run", "y", "-s", "-n", "2", *CMD),
+        2,
+        "--shared, --exclusive and -n each set how many processes may hold the lock: give only one of them",
+    ),
+    (("run", "y", "--engine", "memory://", *CMD), 2, "the memory engine shares locks only within a single process"),
     (("status", "--engine", "redis://[::1"), 2, "redis-py rejects"),
     (("status", "--engine", "redis://h/?no_such_option=1"), 2, "no_such_option"),
     (("demo", "--engine", "redsi://localhost"), 2, "no engine is called 'redsi'"),
@@ -184,7 +192,7 @@ def in_the_way(path: Path) -> None:
         (another_programs, "of another program"),
         (a_text, "damaged or belongs to another program"),
         (a_later_layout, "layout 99"),
-        (in_the_way, "cannot be made"),
+        (in_the_way, "cannot be created"),
     ],
     ids=lambda value: getattr(value, "__name__", value),
 )
@@ -286,5 +294,5 @@ def test_a_user_who_may_not_is_told_what_is_needed(on_redis: Commands, redis_ser
     for arguments in (("run", "y", *CMD), ("status",), ("evict", "x"), ("each", "j", *EACH)):
         done = on_redis.run(*arguments, lines="one\n")
         assert (done.code, done.out) == (2, "")
-        assert "forbids what holdfast needs" in done.complaint
+        assert "forbids a command, key or channel that holdfast needs" in done.complaint
         assert "+evalsha" in done.complaint

@@ -85,7 +85,10 @@ def test_the_figures_of_each_way_of_waiting_are_its_own(on: Commands, url: str) 
 def test_the_table_has_a_row_for_each_and_says_where_it_was_measured(on: Commands) -> None:
     done = on.run("bench", "waiting", *SHORT, "--waiters", "2,1", "--strategies", "queue,backoff", "--inside-ms", "0")
     assert done.code == 0, done.err
-    assert done.err == "holdfast: an embedded engine in a temporary folder (machine)\n"
+    assert (
+        done.err
+        == "holdfast: using an SQLite file in a temporary folder for the locks; they work only on this machine\n"
+    )
     lines = done.out.splitlines()
     rows = [" ".join(line.split()[:-9]) for line in lines[2:7]]
     assert rows == ["1 Queue", "1 Backoff", "", "2 Queue", "2 Backoff"]
@@ -123,7 +126,10 @@ def test_ctrl_c_at_a_terminal_reaches_all_and_is_told_by_none(on: Commands) -> N
     os.killpg(process.pid, signal.SIGINT)
     done = on.ended(process)
     assert (done.code, done.out) == (130, "")
-    assert done.err.strip() == "holdfast: an embedded engine in a temporary folder (machine)"
+    assert (
+        done.err.strip()
+        == "holdfast: using an SQLite file in a temporary folder for the locks; they work only on this machine"
+    )
     eventually(lambda: not any(map(is_running, found)), what="a process stayed")
 
 
@@ -132,15 +138,19 @@ def test_ctrl_c_at_a_terminal_reaches_all_and_is_told_by_none(on: Commands) -> N
     [
         (("--waiters", "0"), 2, "1 to 256"),
         (("--waiters", "1,999"), 2, "1 to 256"),
-        (("--waiters", "many"), 2, "'many' are not whole numbers"),
-        (("--waiters", ""), 2, "not whole numbers"),
-        (("--strategies", "hope"), 2, "'hope' is none of Spin, Poll, Backoff, Adaptive, Queue"),
+        (("--waiters", "many"), 2, "'many' is not a comma-separated list of whole numbers"),
+        (("--waiters", ""), 2, "not a comma-separated list of whole numbers"),
+        (
+            ("--strategies", "hope"),
+            2,
+            "'hope' is not a valid choice; choose from: Spin, Poll, Backoff, Adaptive, Queue",
+        ),
         (("--seconds", "0"), 2, "--seconds"),
         (("--seconds", "nan"), 2, "--seconds"),
         (("--rounds", "0"), 2, "--rounds"),
         (("--inside-ms", "-1"), 2, "--inside-ms"),
         (("--inside-ms", "nan"), 2, "--inside-ms"),
-        (("--engine", "memory://"), 2, "shares locks within one process only"),
+        (("--engine", "memory://"), 2, "shares locks only within a single process"),
         (("--engine", "redsi://x"), 2, "no engine is called 'redsi'"),
         (("--engine", "sqlite:///dev/null"), 2, "takes the path of one"),
         (("--chart", "no/such/folder.svg"), 1, "no/such/folder.svg: No such file or directory"),

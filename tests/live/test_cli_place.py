@@ -339,7 +339,8 @@ def test_other_algorithms_are_planned_by_keys(paths: bytes) -> None:
     assert {line.rsplit(b"\t", 1)[1] for line in done.stdout.splitlines()} == {b"d"}
     told = run("plan", "--before", "a,b,c", "--after", "a,b,c,d", "--algorithm", "rendezvous", "--summary")
     assert told.returncode == 2
-    assert b"no ranges" in told.stderr
+    assert b"not by ranges of hashes" in told.stderr
+    assert b"`holdfast plan` on stdin" in told.stderr
 
 
 # Pictures
@@ -368,10 +369,13 @@ def test_pictures_are_drawn_with_and_without_keys(paths: bytes, tmp_path: Path) 
         (("place",), "Missing option '--nodes'"),
         (("place", "--nodes", "no-such-file"), "no-such-file: there is no such file"),
         (("place", "--nodes", "a,a"), "'a,a':1:3: the node 'a' is given twice"),
-        (("place", "--nodes", "{bad}"), "{bad}:3:7: a node can have weight and zone, not 'wieght'"),
+        (
+            ("place", "--nodes", "{bad}"),
+            "{bad}:3:7: a node can have the fields 'weight', 'zone' and 'url', not 'wieght'",
+        ),
         (("place", "--nodes", "{broken}"), "{broken}:2:5: this looks like TOML, but is not valid: Invalid value"),
         (("place", "--nodes", "a,b", "--algorithm", "rung"), "no algorithm is called 'rung'"),
-        (("place", "--nodes", "a,b", "--hash", "crc"), "no hash is called 'crc'"),
+        (("place", "--nodes", "a,b", "--hash", "crc"), "unknown hash function 'crc'"),
         (("place", "--nodes", "a,b", "--points", "0"), "points must be a whole number from 1"),
         (("place", "--nodes", "a,b", "--points", "many"), "'many' is not a valid integer"),
         (("place", "--nodes", "a,b", "--algorithm", "jump", "--points", "3"), "jump has no option points"),
@@ -383,7 +387,10 @@ def test_pictures_are_drawn_with_and_without_keys(paths: bytes, tmp_path: Path) 
         ),
         (("place", "--nodes", "a,b", "--exclude", "c"), "there is no node 'c'"),
         (("place", "--nodes", "{tab}"), r"the name 'a\tb' contains a tab or a newline"),
-        (("place", "--nodes", "{newer}"), "{newer}: a placement's data has version 99"),
+        (
+            ("place", "--nodes", "{newer}"),
+            "{newer}: cannot load the saved assignment of keys to nodes: its data has version 99",
+        ),
         (("plan", "--before", "a,b"), "Missing option '--after'"),
         (("plan", "--before", "a,b", "--after", "{points}"), "points is 160 before and 50 after"),
         (

@@ -36,7 +36,7 @@ def test_a_store_is_created_on_the_nodes_in_a_file(tmp_path: Path) -> None:
     ("text", "told"),
     [
         ("cache-1\ncache-2", "{}: 'cache-1' cannot be a node of a store: give the URL of one server"),
-        ("points = 9\nnodes = ['redis://a']", "{}: a store has no points"),
+        ("points = 9\nnodes = ['redis://a']", "{}: remove the setting points"),
         ("redis://user:s3cret@a redis://b", "{}:1:23: after a name only its weight and zone=… may follow"),
     ],
 )
@@ -93,7 +93,7 @@ def test_the_doctor_checks_the_nodes_of_a_store(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("words", "told"),
     [
-        (("set-url", "s", "a"), "write it as NODE=URL"),
+        (("set-url", "s", "a"), "expected NODE=URL"),
         (("set-url", "s", "a=http://b"), "cannot be a node of a store"),
         (("set-url", "s", "a=redis://b", "a=redis://c"), "a node is given twice"),
         (("wait", "s"), "there is no store 's' on this engine"),

@@ -295,7 +295,7 @@ def test_a_wrong_setting_is_refused_as_django_starts(tmp_path: Path) -> None:
     project = Project(tmp_path, ENGINE="redys://x")
     code, out = ended(project.start("manage.py", "check"))
     assert code == 1
-    assert "ImproperlyConfigured: HOLDFAST: no engine is called 'redys'" in out
+    assert "ImproperlyConfigured: HOLDFAST: unknown URL scheme: no engine is called 'redys'" in out
 
 
 def test_a_django_that_is_too_old_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -160,7 +160,7 @@ def test_a_redis_that_keeps_every_write_is_fine(well_kept: RedisServer, doctor: 
     assert re.search(
         r"the clock of 127.0.0.1:\d+ is [\d.]+ [mµ]?s (ahead of|behind) this machine's, ± [\d.]+ [mµ]?s", told
     )
-    assert re.search(r"suggested: ttl_s=\d+, since the minimum is 2 × ", told)
+    assert re.search(r"suggested: ttl_s=\d+\. To leave time for renewals, a lease must last at least 2 × ", told)
 
 
 def test_the_doctor_changes_nothing_on_a_redis_by_its_own_count(well_kept: RedisServer) -> None:
@@ -367,7 +367,7 @@ def test_an_admin_server_is_believed_where_it_is_this_zookeeper_s(
         finally:
             admin.shutdown()
     assert (server.says.get("forceSync") == "no") == (whose == "admin")
-    assert ("is not the admin server of this" in server.unread.get("forceSync", "")) == (whose == "other")
+    assert ("is not the admin port of this" in server.unread.get("forceSync", "")) == (whose == "other")
 
 
 # -- PostgreSQL
@@ -467,9 +467,9 @@ def test_a_file_of_another_program_is_refused(tmp_path: Path) -> None:
 def test_a_file_below_what_is_no_folder_is_refused_as_it_will_be_when_it_is_to_be_made(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     url = f"sqlite://{tmp_path / 'file' / 'x.db'}"
-    with pytest.raises(Misuse, match="cannot be made"):
+    with pytest.raises(Misuse, match="cannot be created"):
         look(url)
-    with holdfast.connect(url) as client, pytest.raises(Misuse, match="cannot be made"):
+    with holdfast.connect(url) as client, pytest.raises(Misuse, match="cannot be created"):
         client.lock("x").acquire()
 
 

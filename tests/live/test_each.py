@@ -293,8 +293,8 @@ def test_a_command_that_does_not_exist_is_one_clear_line(jobs: Jobs) -> None:
 @pytest.mark.parametrize(
     ("arguments", "lines", "says"),
     [
-        (("--", "true"), [b"x"], "needs {}"),
-        ((), [b"x"], "needs {}"),
+        (("--", "true"), [b"x"], "needs the placeholder '{}'"),
+        ((), [b"x"], "needs the placeholder '{}'"),
         (("--batch", "2", "--", "cp", "{}.x"), [b"x"], "one item only"),
         (("--", "true", "{}"), [b"a\0b"], "NUL"),
         (("--results", "--json"), [], "one of them"),
@@ -320,7 +320,7 @@ def test_a_forgotten_name_of_the_job_runs_no_item_as_a_command(jobs: Jobs) -> No
     command = [*PROGRAM, "each", "--engine", jobs.url, "--", "rm", "{}"]
     done = subprocess.run(command, input=b"./item\n", capture_output=True, check=False, cwd=jobs.folder)
     assert done.returncode == 2
-    assert b"holdfast each JOB -- rm {}" in done.stderr
+    assert b"holdfast each my-job -- rm {}" in done.stderr
     assert not (jobs.folder / "ran").exists()
     assert jobs.run("--", "{}", lines=[b"./item"])[0] == 0
     assert (jobs.folder / "ran").exists()
@@ -378,7 +378,7 @@ def test_names_of_find_print0_and_lists_from_windows_are_read_right(jobs: Jobs) 
 @pytest.mark.parametrize(("word", "is_told"), [("{.}.mp3", True), ("{/}", True), (":::", True), ("a{1}::b", False)])
 def test_words_of_gnu_parallel_stay_as_they_are_with_a_message(jobs: Jobs, word: str, is_told: bool) -> None:
     code, out, err = jobs.run("--", "echo", "{}", word, lines=[b"a.wav"])
-    assert (code, out, "unlike with GNU parallel" in err) == (0, f"a.wav {word}\n", is_told)
+    assert (code, out, "is GNU parallel syntax" in err) == (0, f"a.wav {word}\n", is_told)
 
 
 def test_a_process_without_items_waits_and_work_begins_while_the_input_is_written(jobs: Jobs) -> None:
@@ -415,7 +415,7 @@ def test_a_job_can_be_looked_at_before_it_runs_and_deleted_after(jobs: Jobs) -> 
     assert planned[:2] == (0, """sh -c 'echo "$1" >> log; ' sh 'a b'\n""")
     assert not (jobs.folder / "log").exists()
     assert jobs.run(*logging(), lines=[b"a b"])[0] == 0
-    assert "deleted, with 1 item" in jobs.run("--delete")[2]
+    assert "deleted the job and its 1 item" in jobs.run("--delete")[2]
     assert jobs.run("--results")[0] == 2
     assert jobs.run("--delete", "--", "true", "{}")[0] == 2
 

@@ -86,7 +86,7 @@ def test_a_refused_login_is_told_at_once_and_not_repeated(
 def test_what_a_role_does_not_allow_is_told_with_what_it_needs(guarded: EtcdServer, connect_to: Connect) -> None:
     guarded.login("root", "s3cret/1")
     guarded.request("auth/user/add", {"name": "guest", "password": "guest"})
-    with pytest.raises(Misuse, match="its role needs readwrite on all keys that start with 'holdfast/'"):
+    with pytest.raises(Misuse, match="the user's role needs readwrite on all keys that start with 'holdfast/'"):
         connect_to(with_user(guarded, "guest:guest")).lock("x").acquire()
 
 
@@ -204,7 +204,7 @@ def test_a_certificate_that_is_not_trusted_and_a_port_without_tls_are_told(
     server, certificate = secure
     with pytest.raises(Unavailable, match=r"is not trusted: .*; name its issuer by ca="):
         connect_to(server.url, patience_s=2.0).lock("x").acquire()
-    with pytest.raises(Unavailable, match=r"no TLS with etcd|no connection to etcd"):
+    with pytest.raises(Unavailable, match=r"the TLS connection to etcd at \S+ failed|no connection to etcd"):
         connect_to(f"{etcd_url.replace('etcd', 'etcds')}?ca={certificate}", patience_s=2.0).lock("x").acquire()
     with pytest.raises((Unavailable, Unsupported), match=r"TLS|did not answer"):
         connect_to(f"etcd://{server.address}", patience_s=2.0).lock("x").acquire()
@@ -216,7 +216,7 @@ def test_a_certificate_that_is_not_trusted_and_a_port_without_tls_are_told(
 def test_what_is_no_etcd_is_told_and_passed_over_where_another_is(
     redis_session: RedisServer, etcd_session: EtcdServer, connect_to: Connect
 ) -> None:
-    with pytest.raises(Unsupported, match="it is no etcd, or it needs TLS"):
+    with pytest.raises(Unsupported, match="it is not an etcd server, or it needs TLS"):
         connect_to(f"etcd://127.0.0.1:{redis_session.port}").lock("x").acquire()
     connect_to(f"etcd://127.0.0.1:{redis_session.port},{etcd_session.address}").lock("x").acquire().release()
 

@@ -63,7 +63,7 @@ def test_a_row_refuses_who_is_older_than_its_last_holder(database: str, tmp_path
             any_cursor: Any = cursor
             for token in (5, 5, 7):
                 fence.row(any_cursor, "invoices", {"id": 1}, token, mark=mark)
-            with pytest.raises(StaleToken, match="token 6 is older than 7"):
+            with pytest.raises(StaleToken, match="token 6 is older than token 7"):
                 fence.row(any_cursor, "invoices", {"id": 1}, 6, mark=mark)
             with pytest.raises(Misuse, match="no row"):
                 fence.row(any_cursor, "invoices", {"id": 3}, 8, mark=mark)
@@ -192,7 +192,7 @@ def test_on_mysql_a_write_is_refused_though_its_snapshot_is_older_than_the_newer
         with pytest.raises(StaleToken, match="token 6 is older than 7"):
             ours.execute_fenced(late, update(Invoice).values(paid=2), 6)
         invoice.paid, invoice.fence = 3, 6
-        with pytest.raises(StaleToken, match="token 6 is older than 7"):
+        with pytest.raises(StaleToken, match="token 6 is older than token 7"):
             late.commit()
     Base.metadata.drop_all(engine)
     engine.dispose()
@@ -256,7 +256,7 @@ def test_core_s_changes_are_refused_as_a_whole(engine: Engine) -> None:
     with engine.connect() as connection:
         assert paid(connection) == [1, 0]
         assert ours.execute_fenced(connection, delete(invoices), 7).rowcount == 2
-    with pytest.raises(Misuse, match="no column fence"), engine.connect() as connection:
+    with pytest.raises(Misuse, match="no column 'fence'"), engine.connect() as connection:
         ours.execute_fenced(connection, update(Table("other", MetaData(), Column("id", Integer))).values(id=1), 6)
 
 

@@ -32,7 +32,7 @@ def test_a_finalizer_may_release_a_lock_in_the_thread_that_receives_zookeepers_r
 
         def finalize(replies: object) -> None:
             lease.release()
-            with pytest.raises(Misuse, match="leave acquiring them to another thread"):
+            with pytest.raises(Misuse, match="but acquire them elsewhere"):
                 hf.lock("y").acquire()
             ended.set()
 

@@ -140,7 +140,7 @@ def test_a_context_and_a_namespace_are_chosen_in_several_files(
     assert works(url)
     assert KubernetesStore(url).namespace == space
     assert KubernetesStore(f"{url}/other").namespace == "other"
-    with pytest.raises(Misuse, match="no current context; known: arn:aws"):
+    with pytest.raises(Misuse, match="no current context; known contexts: arn:aws"):
         KubernetesStore()
     with pytest.raises(Misuse, match="%2F"):
         KubernetesStore(f"kubernetes://{name}/other")
@@ -159,7 +159,7 @@ def test_a_client_of_the_official_package_is_used_with_its_settings(kubernetes_s
     [
         ("kubernetes://?kubeconfig=/none", "the kubeconfig /none cannot be read"),
         ("kubernetes://?namespace=x", "no option 'namespace'"),
-        ("kubernetes://other?kubeconfig={}", "no context 'other'; known: test"),
+        ("kubernetes://other?kubeconfig={}", "no context 'other'; known contexts: test"),
     ],
 )
 def test_a_wrong_url_is_refused_at_once(url: str, says: str, kubernetes_session: KubernetesServer) -> None:

@@ -172,7 +172,7 @@ def test_an_unsure_leader_stops_cmd_before_its_lease_is_over_and_stands_by(
     redis_server.kill()
     on_redis.until("first", "unsure of the lease: stopping CMD")
     eventually((on_redis.folder / "stopped").exists)
-    assert "lost holdfast" not in on_redis.said("first")
+    assert "lost election:x" not in on_redis.said("first")
     redis_server.start()
     on_redis.until_started(2)
     assert lead.poll() is None
@@ -221,7 +221,7 @@ def test_hold_off_delays_after_a_silent_leader_and_not_after_one_that_resigned(f
     third = fleet.lead("third", "--hold-off", "0.3")
     fleet.until("third", "standing by behind ")
     second.kill()
-    fleet.until("third", "led before and did not resign: holding off for 0.3 s")
+    fleet.until("third", "did not resign, and its command may still be running: holding off for 0.3 s")
     fleet.until_started(3)
     third.terminate()
     assert third.wait(40) == 0
@@ -251,10 +251,10 @@ def test_a_failing_cmd_is_restarted_a_few_times_and_then_another_machine_has_its
     first = fleet.lead("first", "--restarts", "2", "--sit-out", "600", script="echo fail >> fails; exit 3")
     fleet.until("first", "(restart 1 of 2 in ")
     second = fleet.lead("second")
-    fleet.until("first", "sitting out for 600 s")
+    fleet.until("first", "sitting out the election for 600 s")
     fleet.until_started(1)
     assert (fleet.folder / "fails").read_text().split() == ["fail"] * 3
-    assert "CMD ended with 3, 3 times in 300 s" in fleet.said("first")
+    assert "failed 3 times in 300 s; the last failure was: CMD ended with 3" in fleet.said("first")
     first.terminate()
     assert first.wait(40) == 0
     assert second.poll() is None
@@ -313,7 +313,7 @@ def test_a_shell_tells_that_it_is_ready_and_the_record_says_so(fleet: Fleet) -> 
 
 def test_a_cmd_that_is_not_ready_in_time_counts_as_failed(fleet: Fleet) -> None:
     fleet.lead("first", "--ready-timeout", "0.2", "--restarts", "0", "--sit-out", "600")
-    fleet.until("first", "CMD is not ready after 0.2 s, 1 times")
+    fleet.until("first", "failed 1 times in 300 s; the last failure was: CMD is not ready after 0.2 s")
     fleet.until("first", "sitting out")
 
 
@@ -430,7 +430,7 @@ def test_who_is_asked_hands_over_to_the_machine_that_is_named_and_stays_out(
     assert ended.out.startswith(f"{host}:{third.pid} leads x (token ")
     fleet.until_started(2)
     assert [line.split()[0] for line in fleet.log()] == ["start", "stop", "start"], "never two at once"
-    fleet.until("first", "standing by again in 3600 s")
+    fleet.until("first", "rejoining it in 3600 s")
     assert "asks to hand over: stopping CMD" in fleet.said("first")
 
 

@@ -41,7 +41,10 @@ def test_the_redis_user_can_do_everything_and_harm_nobody_else(redis_users: Redi
     can_do_everything(as_user(url, "app:s3cret"))
     can_do_everything(as_user(url, "billing:s3cret"), "billing")
     assert redis_users.command("ACL", "LOG") == b"*0\r\n"  # nothing was refused
-    with connect(as_user(url, "billing:s3cret")) as client, pytest.raises(Misuse, match="forbids what holdfast needs"):
+    with (
+        connect(as_user(url, "billing:s3cret")) as client,
+        pytest.raises(Misuse, match="forbids a command, key or channel that holdfast needs"),
+    ):
         client.lock("x").acquire()
     for harm in (
         "GET other",
@@ -121,7 +124,10 @@ def test_the_etcd_user_can_do_everything_and_harm_nobody_else(etcd_server: EtcdS
     run(user + other + root, ETCDCTL_API="3", ETCDCTL_ENDPOINTS=etcd_server.address)
     can_do_everything(as_user(etcd_server.url, "app:s3cret"))
     can_do_everything(as_user(etcd_server.url, "billing:s3cret"), "billing")
-    with connect(as_user(etcd_server.url, "billing:s3cret")) as client, pytest.raises(Misuse, match="does not allow"):
+    with (
+        connect(as_user(etcd_server.url, "billing:s3cret")) as client,
+        pytest.raises(Misuse, match="denied permission to user billing"),
+    ):
         client.lock("x").acquire()
     assert rights(as_user(etcd_server.url, "app:s3cret")) == "fine"
     etcd_server.login("app", "s3cret")
@@ -149,7 +155,7 @@ def test_the_zookeeper_user_can_do_everything_and_harm_nobody_else(zookeeper_url
     can_do_everything(as_user(zookeeper_url, "app:s3cret") + "/app?ttl_s=39")
     assert rights(as_user(zookeeper_url, "app:s3cret") + "/app") == "fine"
     for url in (as_user(zookeeper_url, "app:s3cret"), as_user(zookeeper_url, "admin:r00t") + "/app"):
-        with connect(url) as client, pytest.raises(Misuse, match="does not allow this to"):
+        with connect(url) as client, pytest.raises(Misuse, match=r"denies user \w+ access to holdfast's znodes"):
             client.lock("x").acquire()
     stranger = KazooClient(place)
     stranger.start(60)

@@ -93,7 +93,7 @@ def test_another_schema_is_another_engine(database: str, run: Callable[[str], An
 def test_a_schema_of_a_newer_release_is_refused(database: str, run: Callable[[str], Any]) -> None:
     take(database)
     run("UPDATE holdfast.meta SET version = 7")
-    with pytest.raises(Misuse, match=r"layout 7, of a newer release.*upgrade"):
+    with pytest.raises(Misuse, match=r"a newer release of holdfast: upgrade.*is layout 7,"):
         take(database)
 
 

@@ -158,7 +158,8 @@ def test_a_node_that_lost_its_memory_counts_again_after_the_longest_lease(
     client.lock("a", ttl_s=8.0).acquire().release()  # three of five will do
     forgetful.servers[4].pause()
     set_patience(client, 1.5)
-    with pytest.raises(Unavailable, match="count again once the longest lease is over"):  # and two will not
+    # and two will not
+    with pytest.raises(Unavailable, match="excluded from the quorum until all earlier leases have expired"):
         client.lock("a", ttl_s=8.0).acquire(timeout_s=3)
     set_patience(client, 20.0)
     forgetful.servers[4].resume()  # without it, nobody knows the highest token for sure

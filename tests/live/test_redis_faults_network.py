@@ -180,7 +180,7 @@ def test_an_acquire_into_silence_fails_after_its_patience_and_leaves_nothing(
     client.lock("x").acquire().release()
     set_patience(client, 0.5)
     proxy.silence()
-    with pytest.raises(Unavailable, match=r"did not serve the enter request"):
+    with pytest.raises(Unavailable, match=r"the enter request to redis failed"):
         client.lock("x", ttl_s=30.0).acquire()
     proxy.heal()  # and with that the enter of then is delivered, long after
     gone(server, "x")
@@ -197,7 +197,7 @@ def test_signals_that_arrive_all_the_time_put_no_timeout_off(proxy: TcpProxy) ->
         answers_again.start()
         try:
             proxy.silence()
-            with pytest.raises(Unavailable, match="did not serve the enter request"):
+            with pytest.raises(Unavailable, match="the enter request to redis failed"):
                 client.lock("x").acquire()
         finally:
             signal.setitimer(signal.ITIMER_REAL, 0.0)

@@ -182,7 +182,7 @@ def test_an_enter_that_comes_after_its_owner_gave_up_leaves_no_orphan(
     server: LiveRedis, proxy: TcpProxy, client: Any
 ) -> None:
     proxy.hold_back(ENTER_LOCK.by_sha)
-    with pytest.raises(Unavailable, match="did not serve the enter request"):
+    with pytest.raises(Unavailable, match="the enter request to redis failed"):
         client.lock("x").acquire(timeout_s=0.1)
     gone(server, "x")
     client.ping()

@@ -127,7 +127,7 @@ def test_out_of_memory_refuses_who_comes_in_one_clear_error_and_lets_others_rene
     set_patience(newcomer, 1.0)
     server.client.config_set("maxmemory", "1")
     for refused in (newcomer.lock("new").acquire, newcomer.lock("x").acquire):
-        with pytest.raises(Unavailable, match=r"did not serve the enter request.*out of memory.*raise maxmemory"):
+        with pytest.raises(Unavailable, match=r"the enter request to redis failed.*out of memory.*raise maxmemory"):
             refused()
     renew_now(patient)
     renewed(lease, client)
@@ -189,7 +189,7 @@ def test_a_server_clock_stepped_forward_ends_leases_which_are_told_and_tokens_ri
     renew_now(client)
     assert lease.wait_lost(60)
     after = other.cell("ledger").open(following)
-    with pytest.raises(StaleToken, match="writes under this lease are refused"):
+    with pytest.raises(StaleToken, match=r"writes to .* are refused, because another holder"):
         opened.put(b"late")
     after.put(b"right")
     following.release()

@@ -262,7 +262,7 @@ def test_leases_outlive_all_sentinels_and_who_comes_new_is_told(patient: Sentine
     for _ in range(2):
         renewed(lease, client)
     assert lease.state == "HELD"
-    with pytest.raises(Unavailable, match="no Sentinel leads to a primary"):
+    with pytest.raises(Unavailable, match=r"could not find a reachable primary .* through any Sentinel"):
         connect(patient.url, patience_s=1).lock("y").acquire()
     lease.release()
 
@@ -272,7 +272,7 @@ def test_an_unknown_service_and_a_server_that_is_no_sentinel_are_told_as_that(
 ) -> None:
     with pytest.raises(Misuse, match="no service 'other' is known"):
         connect(sentinel_session.url.replace(SERVICE, "other")).lock("x").acquire()
-    with pytest.raises(Misuse, match="is no Sentinel"):
+    with pytest.raises(Misuse, match="is not a Sentinel"):
         connect(f"redis+sentinel://127.0.0.1:{sentinel_session.primary.port}/{SERVICE}").lock("x").acquire()
 
 

@@ -145,7 +145,7 @@ def test_what_another_layout_says_is_refused_in_words_and_left_alone(
         newer.do("put", "kept")
         with holdfast.connect(url) as hf:
             for attempt in (hf.lock("x").try_acquire, hf.cell("x").read, hf.lock("x", timeout_s=5).acquire):
-                with pytest.raises(Misuse, match=r"layout 2, of a newer release.*upgrade"):
+                with pytest.raises(Misuse, match=r"a newer release of holdfast: upgrade.*is layout 2,"):
                     attempt()
             newer.do("release")
             newer.do("acquire", "x")  # though this client is still there

@@ -166,7 +166,10 @@ def test_the_lock_ends_with_cmd_and_what_it_leaves_running_is_told(on_sqlite: Co
     leaving = "while [ -e gate ]; do sleep 0.02; done > left 2>&1 &"
     done = on_sqlite.run("run", "x", "--", "sh", "-c", leaving)
     assert done.code == 0
-    assert done.complaint == "holdfast: CMD has ended, and the lock with it, but processes that CMD started still run"
+    assert (
+        done.complaint == "holdfast: the command has ended and its lock is being released, "
+        "but processes that it started are still running"
+    )
     done = on_sqlite.run("run", "x", "--timeout", "0", "--", "sh", "-c", "sh -c 'exit 0' & wait")
     assert (done.code, done.err.count("\n")) == (0, 1)
 
@@ -176,7 +179,7 @@ def test_a_run_within_a_run_of_the_same_lock_does_not_wait_for_itself(on_sqlite:
     within = (*PROGRAM, "run", "x", "--", "touch", "ran")
     done = on_sqlite.run("run", "x", "--", "sh", "-c", '"$@"', "sh", *within)
     assert done.code == 2
-    assert "lock:x is held by a holdfast run that started this one" in done.complaint
+    assert "lock:x is held by an outer `holdfast run`" in done.complaint
     assert on_sqlite.run("run", "y", "--", *within).code == 0
 
 

@@ -395,7 +395,7 @@ def test_two_names_for_one_server_are_refused_though_they_look_different(
     new_store: Callable[..., Any], nodes: QuorumServers
 ) -> None:
     first, second, *_ = [server.url for server in nodes.servers]
-    with pytest.raises(Misuse, match="two names lead to it"):
+    with pytest.raises(Misuse, match="the same server is listed under two names"):
         new_store(of=[first, first.replace("127.0.0.1", "localhost"), second], name="alias").set("k", b"v")
 
 

@@ -260,10 +260,10 @@ def test_a_second_store_of_a_name_and_two_names_for_one_server_are_refused(
     nodes: QuorumServers, client: holdfast.sync.Client, name: str
 ) -> None:
     StoreAdmin.create(client, name, some(nodes, 0, 1, 2))
-    with pytest.raises(Misuse, match="another store"):
+    with pytest.raises(Misuse, match="already exists on this backend, with different nodes or settings"):
         StoreAdmin.create(client, name, some(nodes, 3, 4, 5))
     twice = {**some(nodes, 3, 4), "n5": nodes.servers[4].url.replace("127.0.0.1", "localhost")}
-    with pytest.raises(Misuse, match="two names lead to it"):
+    with pytest.raises(Misuse, match="the same server is listed under two names"):
         StoreAdmin.create(client, f"{name}-2", twice)
 
 
@@ -300,7 +300,10 @@ def test_the_command_founds_plans_applies_shows_and_repairs(
         done = commands.run("store", "plan", "s", "--add", add)
         assert "new joins" in done.out
         done = commands.run("store", "apply", "s", "--add", add)
-        assert (done.code, done.complaint) == (0, "holdfast: done: the store s has 4 nodes now, in epoch 3")
+        assert (done.code, done.complaint) == (
+            0,
+            "holdfast: done: the store s has 4 nodes now; its list of nodes is at version 3",
+        )
         told = json.loads(commands.run("store", "status", "s", "--json").out)
         assert [node["state"] for node in told["nodes"]] == ["serving"] * 4
         assert {node["name"]: node["weight"] for node in told["nodes"]}["new"] == 2
@@ -311,7 +314,7 @@ def test_the_command_founds_plans_applies_shows_and_repairs(
         assert "does not answer" in done.out
         done = commands.run("store", "repair", "s")
         assert done.code == 1
-        assert "not compared: " in done.err
+        assert "not compared with the other copies: " in done.err
     finally:
         commands.close()
 
@@ -337,7 +340,10 @@ def test_the_command_looks_after_a_list_of_nodes_as_well(nodes: QuorumServers, t
     [
         (("create", "s", "--node", "redis://a"), "3 replicas need at least 3 nodes"),
         (("create", "s", "--node", "http://a"), "cannot be a node of a store"),
-        (("create", "s", "--node", "redis://a,colour=red"), ",weight=W and ,zone=Z"),
+        (
+            ("create", "s", "--node", "redis://a,colour=red"),
+            "a weight and a zone, as in 'redis://host,weight=2,zone=eu'",
+        ),
         (("create", "s", "--node", "redis://a", "--node", "redis://a"), "is given twice"),
         (("status", "s"), "there is no store 's' on this engine"),
         (("apply", "s", "--remove", "x"), "there is no store 's' on this engine"),

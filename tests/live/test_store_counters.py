@@ -75,7 +75,7 @@ def test_a_counter_keeps_the_lifetime_that_it_began_with(new_store: Callable[...
 def test_only_whole_numbers_are_counted(new_store: Callable[..., Any], preset: str) -> None:
     store = new_store(preset)
     store.set("name", b"Ada")
-    with pytest.raises(Misuse, match=r"b'name' is not a whole number written in decimal digits.*b'Ada'"):
+    with pytest.raises(Misuse, match=r"b'name': its value b'Ada' is not a whole number written in decimal digits"):
         store.incr("name")
     assert store.get("name") == b"Ada"
     for wrong in (1.5, "1", None, True):

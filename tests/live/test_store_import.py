@@ -35,9 +35,12 @@ def test_an_export_has_the_same_items_when_it_is_read() -> None:
 @pytest.mark.parametrize(
     ("change", "says"),
     [
-        (lambda lines: lines[:-1], "cut off, or changed: it has 3 keys, but its last line, .*, is missing"),
-        (lambda lines: [*lines[:2], *lines[3:]], "it has 2 keys, but its last line, .*, says 3"),
-        (lambda lines: [b'{"holdfast_store_export": 2}', *lines[1:]], "has layout 2, of a newer release"),
+        (
+            lambda lines: lines[:-1],
+            "cut off, or changed: it has 3 keys, but the line with the expected total is missing",
+        ),
+        (lambda lines: [*lines[:2], *lines[3:]], "it has 2 keys, but the line with the expected total says 3"),
+        (lambda lines: [b'{"holdfast_store_export": 2}', *lines[1:]], "written by a newer release.*is layout 2,"),
         (lambda lines: [*lines[:1], b"user:7", *lines[1:]], "line 2 is not in the format that `holdfast store export`"),
         (
             lambda lines: [*lines[:1], b'{"key": "k"}', *lines[1:]],
@@ -191,7 +194,7 @@ def test_the_command_lists_exports_and_imports(old: Any, server: RedisServer, no
     assert (done.returncode, b"3 values written" in done.stderr, b"checked" in done.stderr) == (0, True, True)
     assert run("count", "s").stdout == b"3\n"
     mistyped = run("export", "z")
-    assert (mistyped.returncode, mistyped.stdout, b"have no store 'z'" in mistyped.stderr) == (2, b"", True)
+    assert (mistyped.returncode, mistyped.stdout, b"do not know a store named 'z'" in mistyped.stderr) == (2, b"", True)
     assert sorted(run("keys", "s", "user:").stdout.split()) == [b"user:1", b"user:2"]
     exported = run("export", "s", "user:").stdout
     assert sorted(json.loads(line).get("value64", "") for line in exported.splitlines()) == ["", "", "", "/w=="]

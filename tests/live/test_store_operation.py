@@ -221,13 +221,15 @@ def test_no_url_leads_to_an_empty_server_or_to_a_second_copy_of_a_node(
     empty.start()
     copy.start()
     try:
-        with pytest.raises(Misuse, match="has no data of the node n2"):
+        with pytest.raises(Misuse, match="has no data for the node n2"):
             admin.set_urls({"n2": empty.url})
         assert empty.command("DBSIZE") == b":0\r\n"
         done(copy, "REPLICAOF", "127.0.0.1", str(nodes.servers[2].port))
         eventually(lambda: b"master_link_status:up" in copy.command("INFO", "replication"))
         done(copy, "REPLICAOF", "NO", "ONE")
-        with pytest.raises(Misuse, match=r"former server of the node n2 still runs at 127\.0\.0\.1:\d+: stop it first"):
+        with pytest.raises(
+            Misuse, match=r"the node n2, because its old server still runs at 127\.0\.0\.1:\d+: stop it first"
+        ):
             admin.set_urls({"n2": copy.url})
         with pytest.raises(Misuse, match="there is no node 'x'"):
             admin.set_urls({"x": copy.url})

@@ -282,5 +282,5 @@ def test_a_record_of_another_release_is_told_and_not_overwritten(node: RedisNode
     ):
         answer = node.do(order)
         assert isinstance(answer, Misuse), order
-        assert "of a newer release" in str(answer)
+        assert "written by a newer release" in str(answer)
     assert node.raw(b"GET", key) == b"\x09" + bytes(60)

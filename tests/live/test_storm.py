@@ -122,7 +122,7 @@ def test_without_a_stdin_it_asks_nobody(on: Commands, engine: str, code: int) ->
     done = on.run("storm", "--out", "out", *options, preexec_fn=lambda: os.close(0))  # as by `<&-`
     assert done.code == code, done.out + done.err
     assert "Traceback" not in done.err
-    assert code == 0 or "there is no terminal to ask for confirmation" in done.complaint
+    assert code == 0 or "needs confirmation, but there is no terminal to ask on" in done.complaint
 
 
 # -- nothing is left behind
@@ -215,7 +215,7 @@ def test_a_redis_that_lets_former_holders_open_a_cell_is_found_out(on: Commands)
 def test_a_wrong_call_is_one_clear_line(on: Commands) -> None:
     done = load_storm_result(on, "--engine", "redis://me:secret@h.example")
     assert (done.code, done.out) == (2, "")
-    assert done.complaint.startswith("holdfast: the engine redis://me:***@h.example is not on this machine")
+    assert done.complaint.startswith("holdfast: redis://me:***@h.example is on another machine")
     done = load_storm_result(on, "--engine", "redis://127.0.0.1:1")
     assert (done.code, done.out) == (69, "")
     assert "127.0.0.1:1" in done.complaint

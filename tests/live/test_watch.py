@@ -157,7 +157,8 @@ def test_status_says_what_waits_for_what(on_sqlite: Commands) -> None:
         eventually(lambda: on_sqlite.waiting("invoice") == 2)
         people = on_sqlite.run("status").out
     assert re.search(
-        r"2 wait for lock:invoice, the first for [0-9.]+ s; held by web-1:1, which came [0-9.]+ s ago", people
+        r"2 wait for lock:invoice, the first for [0-9.]+ s; held by web-1:1 \(which asked for the lock [0-9.]+ s ago\)",
+        people,
     )
     assert [on_sqlite.ended(waiter).code for waiter in waiters] == [0, 0]
 
@@ -253,7 +254,7 @@ def test_an_outage_is_said_and_survived(redis_server: RedisServer, tmp_path: Pat
     try:
         watch = Watch(on, "--interval", "0.2")
         redis_server.kill()
-        watch.says("the engine cannot be reached")
+        watch.says("the backend cannot be reached")
         redis_server.start()
         watch.says("the engine answers again")
         with connect(on, "web-1:1") as client, client.group("workers").join():
@@ -327,7 +328,7 @@ def test_on_a_terminal_an_outage_is_said(
         live = screen(on, "watch", "--interval", "0.2", columns=60, lines=10)
         live.shows("nobody holds anything")
         redis_server.kill()
-        live.shows("the engine cannot be reached for")
+        live.shows("the backend has been unreachable for")
         redis_server.start()
         live.forget()
         live.shows("q ends")

@@ -44,7 +44,7 @@ def test_what_one_user_made_another_may_not_touch(zookeeper_url: str, connect_to
     opened = one.cell("ledger").open(lease)
     opened.put(b"mine")
     for url in (zookeeper_url, with_user(zookeeper_url, "bob:0th3r"), with_user(zookeeper_url, "ann:wrong")):
-        with pytest.raises(Misuse, match="does not allow this to") as refused:
+        with pytest.raises(Misuse, match=r"denies .* access to holdfast's znodes") as refused:
             connect_to(url).lock("x").acquire()
         assert "0th3r" not in str(refused.value)
         assert "wrong" not in str(refused.value)
@@ -135,7 +135,7 @@ def test_a_session_longer_than_the_server_grants_is_refused_with_what_would_do(
 ) -> None:
     client = connect_to(f"{zookeeper_url}?ttl_s=600")
     with pytest.raises(
-        Misuse, match=r"sessions of 60 s at most, and ttl_s=600 needs 901.5 s: use a ttl_s of 39 or less"
+        Misuse, match=r"a session timeout of 60 s at most, but ttl_s=600 needs 901.5 s: use a ttl_s of 39 or less"
     ):
         client.lock("x").acquire()
     client = connect_to(zookeeper_url)
