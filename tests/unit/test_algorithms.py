@@ -126,7 +126,7 @@ def test_every_order_of_slots_is_equally_likely() -> None:
 
 def test_jump_removes_the_last_node_only_and_says_what_removes_any() -> None:
     placed = Jump(["a", "b", "c"])
-    with pytest.raises(Unsupported, match=r"only its last node, 'c'; .* Choose or Anchor"):
+    with pytest.raises(Unsupported, match=r"only its last node, 'c', .* the class Anchor or the class Choose"):
         placed.remove_node("b")
     assert list(placed.nodes) == ["a", "b", "c"]
     placed.remove_node("c")

@@ -333,7 +333,7 @@ def test_a_name_that_fits_no_function_is_refused_when_it_is_decorated(api: Api) 
     hf = api.connect("memory://")
     function = api.function(lambda user_id: user_id)
     for name in ("{user}", "{0}", "{}", "{user_id"):
-        with pytest.raises(Misuse, match="the name"):
+        with pytest.raises(Misuse, match="the lock name"):
             hf.lock(name)(function)
     wrong = Api("aio" if api.name == "sync" else "sync").function(lambda: None)
     with pytest.raises(Misuse, match="async"):
@@ -603,7 +603,12 @@ def test_a_cell_is_opened_under_its_own_exclusive_lease_only(api: Api) -> None:
         permit = await go(hf.semaphore("s", 2).acquire())
         foreign = await go(hf.lock("y").acquire())
         others = await go(hf.other().lock("z").acquire())
-        for wrong, says in ((permit, "exclusive"), (foreign, "belongs to"), (others, "another client"), ("x", "lease")):
+        for wrong, says in (
+            (permit, "exclusive"),
+            (foreign, "is protected by lock:x"),
+            (others, "another client"),
+            ("x", "lease"),
+        ):
             with pytest.raises(Misuse, match=says):
                 await go(hf.cell("c").open(wrong))
         with pytest.raises(Misuse, match="bytes"):
@@ -656,7 +661,7 @@ def test_the_engines_word_ends_a_lease_at_the_next_renewal(api: Api) -> None:
         lease = await go(hf.lock("x").acquire())
         hf.engine.queues.clear()  # restarted without persistence
         await go(hf.clock.advance(6))
-        with pytest.raises(LeaseLost, match="no longer knows the claim"):
+        with pytest.raises(LeaseLost, match="no longer has a record of the lease"):
             lease.ensure_held()
 
     api.run(scenario)

@@ -119,7 +119,7 @@ def test_what_is_written_is_read_again() -> None:
 
 
 def test_another_layout_is_refused_in_words() -> None:
-    with pytest.raises(HoldfastError, match="layout 9, of a newer release"):
+    with pytest.raises(HoldfastError, match=r"written by a newer release .* layout 9"):
         Assignment.load(Assignment.new(1).dump().replace(b'"layout": 1', b'"layout": 9'))
 
 

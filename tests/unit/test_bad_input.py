@@ -144,7 +144,7 @@ def test_who_may_not_hear_signals_is_told_and_leaves_the_queue(redis_server: Red
         holdfast.connect(f"redis://app:pw@127.0.0.1:{redis_server.port}") as limited,
         owner.lock("x") as lease,
     ):
-        with pytest.raises(Misuse, match="forbids what holdfast needs"):
+        with pytest.raises(Misuse, match="forbids a command, key or channel that holdfast needs"):
             limited.lock("x").acquire(timeout_s=60)
         session = owner.session
         assert drive(session.call(session.engine.look(Turnstile("lock", "x", 1)))).waiting == ()

@@ -106,7 +106,7 @@ def test_what_makes_no_sense_is_refused(api: Api) -> None:
             both_of(api, hf.lock("old"), hf.lock("new", reentrant=True))
         with pytest.raises(Misuse, match="old and new are the same lock"):
             both_of(api, hf.lock("new"), hf.lock("new"))
-        with pytest.raises(Misuse, match="new lock"):
+        with pytest.raises(Misuse, match=r"second argument of Both\(\) must be a holdfast lock"):
             both_of(api, hf.lock("old"), other_api.client().lock("new"))
         for wrong, said in ((other_api.client().lock("old"), "use it with"), ("old", "acquire"), (None, "acquire")):
             with pytest.raises(Misuse, match=said):
@@ -125,7 +125,7 @@ def test_any_lock_that_is_used_as_one_of_threading_will_do() -> None:
         assert not old.locked()
         with old:
             assert both.try_acquire() is None
-            with pytest.raises(AcquireTimeout, match="old lock"):
+            with pytest.raises(AcquireTimeout, match="waiting for the other library's lock"):
                 both.acquire(timeout_s=0.01)
         with both:
             pass

@@ -18,8 +18,14 @@ pytestmark = pytest.mark.skipif(os.name == "nt", reason="the scripts here are a 
     [
         ("", 0o755, "gone", 127, "command not found"),
         ("", 0o755, "./gone", 127, "there is no such file"),
-        ("#!/bin/sh\n", 0o755, "mine", 127, "command not found; for the file in this folder, write ./mine"),
-        ("#!/bin/sh\n", 0o755, "touch x", 127, "a command line for the shell begins with sh -c: sh -c 'touch x'"),
+        (
+            "#!/bin/sh\n",
+            0o755,
+            "mine",
+            127,
+            "command not found; to run the file of that name in the current folder, write ./mine",
+        ),
+        ("#!/bin/sh\n", 0o755, "touch x", 127, "to run this as a shell command, write: sh -c 'touch x'"),
         ("#!/bin/sh\n", 0o644, "./mine", 126, "Permission denied"),
         ("echo hi\n", 0o755, "./mine", 126, "a script needs a first line such as #!/bin/sh"),
         ("#!/no/such/shell\n", 0o755, "./mine", 126, "a program that does not exist: '#!/no/such/shell'"),

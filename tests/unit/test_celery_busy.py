@@ -123,7 +123,7 @@ def test_a_task_waits_in_its_worker_if_it_may_or_if_the_broker_does_not_take_it_
         until_claims(3)
     assert [result.get(timeout=60, disable_sync_subtasks=False) for result in results] == ["patient", "plain"]
     assert retries == []
-    assert "the broker did not take the task" in caplog.text
+    assert f"could not requeue the task {plain.name} at the broker" in caplog.text
 
 
 def test_an_eager_task_waits_and_a_call_raises_the_error(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -349,8 +349,8 @@ def test_what_cannot_be_is_named(name: str) -> None:
 def test_a_violation_says_what_stood_and_what_was_seen() -> None:
     verdict = linearizable.check(story(BAD["an acknowledged put is gone"][1]))
     assert verdict.violations[0].text == (
-        "b's open of 'c' cannot have been answered with value None, version 3: "
-        "the state before it was value 1, version 2, opened 1 under token 1"
+        "impossible result: b's open of 'c' was answered with value None, version 3. That cannot be explained: "
+        "the key's state before it was value 1, version 2, opened 1 under token 1"
     )
 
 
@@ -528,4 +528,4 @@ def test_a_search_that_would_take_too_long_is_given_up_and_says_so() -> None:
     verdict = linearizable.check(story("\n".join(lines)), most_steps=10_000)
     assert not verdict.ok
     assert verdict.counts.total() == 0
-    assert "'x': 14 operations need more than 10,000 steps" in verdict.undecided[0]
+    assert "'x': checking 14 operations would take more than 10,000 steps" in verdict.undecided[0]

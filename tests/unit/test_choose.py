@@ -39,7 +39,7 @@ def test_what_is_equal_in_all_stays_in_the_order_of_the_list() -> None:
     choice = choose(things, [], [COST, SPEED])
     assert [placed.candidate.name for placed in choice.ranked] == ["second", "first"]
     assert choice.runner_up is not None
-    assert choice.runner_up.behind == "equal in all criteria; the order of the list decided"
+    assert choice.runner_up.behind == "equal in all criteria to the winner, which won only by being listed first"
 
 
 def test_what_has_no_figure_is_worst() -> None:

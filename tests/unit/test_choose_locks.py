@@ -251,9 +251,9 @@ def test_the_lease_that_is_advised_ends_in_time_and_is_no_shorter_than_it_must_b
 @pytest.mark.parametrize(
     ("double", "says"),
     [
-        ("cell", "cell that is opened under the lease"),
+        ("cell", "get write access with cell.open(lease)"),
         ("token", "send lease.token"),
-        ("unguarded", "no lock makes this safe"),
+        ("unguarded", "no lock makes unchecked writes safe"),
     ],
 )
 def test_what_a_lease_alone_does_not_do_is_said(double: str, says: str) -> None:
@@ -281,11 +281,11 @@ def test_without_a_third_site_nothing_goes_on_by_itself_and_the_ways_out_are_nam
     third, others = advice.warnings
     assert "--sites 3" in third
     assert "synchronous standby" in others
-    assert "its own engine" in others
+    assert "a separate lock service in each data centre" in others
 
 
 @pytest.mark.parametrize(
-    ("sites", "site_loss", "said"), [("2", "stop", "really is off"), ("3", "continue", "no data centre has a")]
+    ("sites", "site_loss", "said"), [("2", "stop", "are really down"), ("3", "continue", "no data centre has a")]
 )
 def test_advice_for_several_sites_says_what_to_do_about_them(sites: str, site_loss: str, said: str) -> None:
     advice = advise(answered("many", "token", sites=sites, site_loss=site_loss, survive=frozenset({"node"})), RELEASE)

@@ -131,7 +131,7 @@ def test_it_listens_beyond_loopback_with_a_token_only(monkeypatch: pytest.Monkey
         ):
             listen(where, ConsoleSettings(engine=""))
     monkeypatch.setenv(TOKEN, "short")
-    with pytest.raises(Misuse, match="16 at least are needed"):
+    with pytest.raises(Misuse, match="needs at least 16"):
         listen("0.0.0.0:0", ConsoleSettings(engine=""))
     monkeypatch.setenv(TOKEN, SECRET)
     opened = listen("0.0.0.0:0", ConsoleSettings(engine=""))

@@ -121,7 +121,8 @@ def test_a_call_without_the_argument_that_the_name_needs_is_refused(api: Api) ->
             ran.append(options)
 
         function = hf.lock("invoice:{pk}")(api.function(body))
-        with pytest.raises(Misuse, match=r"\{pk\} in the lock name 'invoice:\{pk\}' matches no argument of this call"):
+        says = r"was called without an argument for the placeholder \{pk\} in the lock name 'invoice:\{pk\}'"
+        with pytest.raises(Misuse, match=says):
             await go(function("request"))
         with pytest.raises(TypeError, match="request"):
             await go(function(pk=1))
@@ -147,7 +148,7 @@ def test_a_name_with_a_memory_address_is_warned_of_once(api: Api, caplog: pytest
         assert caplog.messages == []
         await go(function(object()))
         await go(function(object()))
-        assert ["other processes get another lock" in message for message in caplog.messages] == [True]
+        assert ["each process gets a different lock" in message for message in caplog.messages] == [True]
 
     api.run(scenario)
 
@@ -179,7 +180,7 @@ def test_a_blocking_lock_refuses_a_coroutine_that_would_run_without_it() -> None
         return 1
 
     decorated = hf.lock("x")(passes_on(report))
-    with pytest.raises(Misuse, match=r"returned a coroutine, .*: use a lock of holdfast\.aio"):
+    with pytest.raises(Misuse, match=r"returned a coroutine, .*: use an asyncio lock from holdfast\.aio"):
         decorated()
     runs_it = functools.wraps(report)(lambda: asyncio.run(report()))
     assert hf.lock("x")(runs_it)() == 1

@@ -310,7 +310,7 @@ def test_a_store_that_ignores_a_condition_is_refused_at_the_first_use(condition:
                 version = found.version
             return super().delete(key, version, timeout_s)
 
-    with holdfast.connect(Careless()) as hf, pytest.raises(Unsupported, match="compare and swap"):
+    with holdfast.connect(Careless()) as hf, pytest.raises(Unsupported, match="compare-and-swap"):
         hf.lock("x").acquire()
 
 

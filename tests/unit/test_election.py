@@ -140,7 +140,7 @@ def test_whose_turn_was_over_before_it_could_say_so_does_not_lead(api: Api) -> N
     async def scenario(hf: Any) -> None:
         later = Fence(SEAT.address, 10**15, "later", 1)
         assert ask(hf, hf.engine.open(SEAT.address, later)).accepted
-        with pytest.raises(LeaseLost, match="another candidate leads"):
+        with pytest.raises(LeaseLost, match="another candidate has become the leader"):
             await go(hf.election("e").campaign())
         assert stands(hf) == []
 

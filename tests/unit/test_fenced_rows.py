@@ -143,7 +143,7 @@ def test_new_rows_tables_and_other_classes_need_no_check(engine: Engine) -> None
         session.execute(delete(Shop).where(Shop.id == 2))
         table = Base.metadata.tables["invoices"]
         session.execute(update(table).where(table.c.id > 2).values(paid=5))
-        with pytest.raises(Misuse, match=r"without a lease, use Invoice\.__table__"):
+        with pytest.raises(Misuse, match=r"skip the check on purpose, use Invoice\.__table__"):
             session.execute(update(Invoice).values(paid=5))
     assert stored(engine)[2:] == [(5, 0)] * 4
 
@@ -223,7 +223,7 @@ def test_merged_objects_and_cascades_are_checked(engine: Engine, write: Callable
         execute_fenced(newer, update(Parcel), 9)
         newer.commit()
         write(session)
-        with pytest.raises(StaleToken, match="is older than 9"):
+        with pytest.raises(StaleToken, match="is older than token 9"):
             session.commit()
         session.rollback()
     assert stored(engine) == [(1, 9), (1, 9)]
@@ -240,7 +240,7 @@ def test_a_new_object_in_the_place_of_a_deleted_one_is_checked(engine: Engine, o
                 session.delete(session.get_one(Invoice, 1))
                 session.add(new)
 
-    with pytest.raises(StaleToken, match="token 6 is older than 7"):
+    with pytest.raises(StaleToken, match="token 6 is older than token 7"):
         replace(6)
     replace(8)
     assert stored(engine)[0] == (0, 8)
@@ -285,7 +285,7 @@ def test_an_object_is_checked_by_the_key_that_it_had(engine: Engine) -> None:
         invoice.id, invoice.fence, refund.reason, refund.fence = 5, 8, "broken", 8
         session.commit()
         refund.fence = 7
-        with pytest.raises(StaleToken, match=r"token 7 is older than 8, under which Refund \(2,\) was written"):
+        with pytest.raises(StaleToken, match=r"token 7 is older than token 8, which is stored in Refund \(2,\)"):
             session.commit()
 
 
@@ -293,7 +293,7 @@ def test_an_object_read_without_its_fence_is_refused(engine: Engine) -> None:
     with Session(engine) as session:
         invoice = session.scalars(select(Invoice).options(load_only(Invoice.paid)).where(Invoice.id == 1)).one()
         invoice.paid = 0
-        with pytest.raises(Misuse, match="was read without its column fence"):
+        with pytest.raises(Misuse, match="was read without its 'fence' column"):
             session.commit()
         session.rollback()
         invoice.paid, invoice.fence = 0, 7
@@ -305,9 +305,9 @@ def test_only_statements_that_have_a_fence_are_taken(engine: Engine) -> None:
     with Session(engine) as session:
         with pytest.raises(Misuse, match="takes an UPDATE or DELETE statement, not Select"):
             execute_fenced(session, select(Invoice), 8)  # type: ignore[call-overload]
-        with pytest.raises(Misuse, match="the 'fence' column of Refund is in the table of its base class"):
+        with pytest.raises(Misuse, match="Refund, and the 'fence' column is in the table of its base class"):
             execute_fenced(session, update(Refund).values(reason="x"), 8)
-        with pytest.raises(Misuse, match="has no column fence"):
+        with pytest.raises(Misuse, match="has no column 'fence'"):
             execute_fenced(session, delete(Shop), 8)
 
 
@@ -320,7 +320,7 @@ def use_fence(cls: Any, engine: Engine) -> None:
         row.fence, row.paid = 7, 1
         session.commit()
         row.fence = 6
-        with pytest.raises(StaleToken, match="token 6 is older than 7"):
+        with pytest.raises(StaleToken, match="token 6 is older than token 7"):
             session.commit()
 
 

@@ -86,7 +86,7 @@ def test_an_outage_is_told_once_and_so_is_its_end(hf: FakeClient) -> None:
     look()
     with hf.engine.unavailable():
         ((kind, text),) = look()
-        assert (kind, "unavailable" in text) == ("out", True)
+        assert (kind, "simulated failure" in text) == ("out", True)
         assert look() == []
     assert [kind for kind, _ in look()] == ["back"], "and what is as it was is not told again"
     lease.release()

@@ -313,7 +313,7 @@ def test_who_watches_is_told_when_its_client_is_closed() -> None:
     for one in threads:
         one.join(60)
     assert hf.clock.now() == closed_at, "at once"
-    assert [str(error) for error in raised] == ["this client was closed: make a new one by connect()"] * 3
+    assert [str(error) for error in raised] == ["this client was closed: call connect() to create a new one"] * 3
 
     async def main() -> None:
         ahf = testing.aio_client()

@@ -92,14 +92,17 @@ def test_the_command_says_what_held_and_what_did_not(tmp_path: Path, capsys: pyt
     assert "linearizable: nothing to check\n" in said
     assert __main__.main([str(bad)]) == 1
     said = capsys.readouterr().out
-    assert "admission: VIOLATED in 2: 1 × two at once\n  b was admitted to 'k' while a held it: 2 of 1 in use\n" in said
+    assert (
+        "admission: VIOLATED in 2: 1 × two at once\n  b acquired 'k' while a held it: 2 of 1 permits in use\n" in said
+    )
     assert "+3.000000 s  b own key='k' id=2\n" in said
     bad.write_bytes(bad.read_bytes() + b"{}\n")
     assert __main__.main([str(bad)]) == 2
     assert "bad.jsonl, line 7: 'at' must be" in capsys.readouterr().err
     (tmp_path / "cut.jsonl").write_text(json.dumps({"at": 1, "what": "calm"}) + "\n")
     assert __main__.main([str(tmp_path / "cut.jsonl")]) == 3
-    assert "wellformed: undecided: the history has no start and no end event" in capsys.readouterr().out
+    said = capsys.readouterr().out
+    assert "wellformed: undecided: the test's recorded history has no start and no end event" in said
     assert __main__.main([os.fspath(tmp_path / "missing.jsonl")]) == 2
     (tmp_path / "empty").mkdir()
     assert __main__.main([str(tmp_path / "empty")]) == 2

@@ -110,7 +110,7 @@ def test_waiters_are_seen_while_they_wait_and_their_waits_are_measured() -> None
 def test_a_registry_takes_one_hook_which_all_clients_share() -> None:
     registry = CollectorRegistry()
     hook = hooks.prometheus(registry)
-    with pytest.raises(Misuse, match="pass that hook to every client"):
+    with pytest.raises(Misuse, match="pass its result to every client"):
         hooks.prometheus(registry)
     for _ in range(2):
         with sync.Client(MemoryEngine(), hooks=[hook]) as hf, hf.lock("x"):
@@ -169,7 +169,7 @@ def test_a_hold_is_a_span_of_who_asked_and_a_free_lock_has_no_wait(api: Api) -> 
     assert hold.attributes is not None
     assert (hold.attributes["holdfast.name"], hold.attributes["holdfast.token"]) == ("x", *tokens)
     assert [event.name for event in hold.events] == ["renewed", "unsure", "renewed"]
-    assert "unavailable" in str(hold.events[1].attributes)
+    assert "the test made renew requests fail" in str(hold.events[1].attributes)
     assert hold.attributes["holdfast.end"] == "released"
 
 

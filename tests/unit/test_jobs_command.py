@@ -54,7 +54,7 @@ def test_a_placeholder_inside_an_argument_needs_a_batch_of_one() -> None:
 
 
 def test_a_command_without_a_placeholder_is_refused() -> None:
-    with pytest.raises(Misuse, match=r"needs \{\}"):
+    with pytest.raises(Misuse, match=r"needs the placeholder '\{\}'"):
         JobCommand(("true",))
 
 

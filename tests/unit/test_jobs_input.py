@@ -54,7 +54,7 @@ def test_output_of_find_print0_without_null_is_refused_with_the_right_option() -
 
 
 def test_lines_with_null_are_refused_and_not_run_as_one_item() -> None:
-    with pytest.raises(Misuse, match="line ends, but no NUL byte"):
+    with pytest.raises(Misuse, match="newlines, but no NUL byte"):
         read(b"./a\n./b\n", null=True)
     assert read(b"./a", null=True) == [b"./a"]
 
@@ -65,8 +65,8 @@ def test_items_that_were_probably_not_meant_so_are_named_once() -> None:
     assert given.wait_until_complete(50)
     assert [one.line for one in given.in_order()] == [b'"a"', b"b ", b"c ", b"d\t", b"\xe4"]
     assert [line.partition(",")[0] for line in said] == [
-        "the item 'b ' ends with a space",
-        "the item 'd\\t' ends with a tab",
+        "the item 'b ' ends with a space; trailing whitespace is not removed",
+        "the item 'd\\t' ends with a tab; trailing whitespace is not removed",
         "the item '\"a\"' is in quotes",
     ]
 

@@ -32,7 +32,7 @@ def test_again_without_items_keeps_the_records_and_says_so(fleet: Fleet) -> None
     fleet.member(lines(3)).run()
     summary = fleet.member(again=True).run()
     assert (summary.status, summary.generation) == ("finished before", 1)
-    assert "--again was given no items" in summary.why
+    assert "--again needs input items" in summary.why
     assert len(fleet.records()) == 3
 
 
@@ -41,10 +41,15 @@ def test_another_command_for_a_finished_job_runs_nothing_and_says_why(fleet: Fle
     same = fleet.member(lines(3)).run()
     other = fleet.member(lines(3), ("echo", "{}")).run()
     assert "by another CMD" not in same.why
-    assert "nothing was run: 3 items were done before, by another CMD; --again" in other.why
+    assert "nothing was run: 3 items were already done, by another CMD; use --again" in other.why
     more = fleet.member(lines(4), ("true", "{}")).run()
     assert more.done == 1
-    assert fleet.said == ["another CMD has run for 3 items; this one runs for those that are left"]
+    assert fleet.said == [
+        (
+            "an earlier run of this job used a different command, and 3 items are already done; "
+            "your command runs only for those that are left"
+        )
+    ]
     fleet.member(lines(3), ("true", "{}"), again=True).run()
     assert "by another CMD" not in fleet.member(lines(3), ("true", "{}")).run().why
 
@@ -63,9 +68,9 @@ def test_a_batch_with_another_number_of_lines_is_an_error_and_runs_nothing_twice
     command = fleet.logging("echo ok")
     first = fleet.member(lines(6), command, batch=3, partitions=1, collect=True, workers=1).run()
     assert (first.status, first.done, first.without_output) == ("failed", 3, 3)
-    assert "it printed 1 line for 3 items, beginning with 'ok'" in first.why
+    assert "the command printed 1 line for 3 items, beginning with 'ok'" in first.why
     assert {record["out"] for record in fleet.records()} == {None}
-    assert all("it printed 1 line" in record["note"] for record in fleet.records())
+    assert all("the command printed 1 line" in record["note"] for record in fleet.records())
     second = fleet.member(lines(6), command, batch=3, partitions=1, collect=True, keep_going=True).run()
     assert (second.status, second.done, second.without_output) == ("finished", 3, 3)
     assert fleet.ran == lines(6)
@@ -184,7 +189,7 @@ def test_a_member_without_items_waits_for_one_that_brings_some(fleet: Fleet) -> 
     gate.open()
     assert (helper.result().status, main.result().status) == ("finished", "finished")
     assert helper.result().done > 0
-    assert fleet.said[0].startswith("waiting for a process that brings items")
+    assert fleet.said[0].startswith(f"job {JOB!r} has nothing to run: waiting for another process to add items")
 
 
 def test_the_wait_ends_with_an_interrupt_or_after_its_time(fleet: Fleet) -> None:

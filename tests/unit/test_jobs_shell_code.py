@@ -88,7 +88,7 @@ def test_where_quotes_are_not_easily_followed_only_plain_items_are_accepted(argv
         outcome = run(argv, item)
         if item not in ("plain", "-n", "häß"):
             assert outcome.code == 126
-            assert "a shell would read this item as code" in outcome.note
+            assert "the shell in your command would read it as code" in outcome.note
 
 
 def test_commands_that_pass_code_to_another_shell_are_known(tmp_path: Path) -> None:
@@ -105,7 +105,7 @@ def test_commands_that_pass_code_to_another_shell_are_known(tmp_path: Path) -> N
 def test_ssh_joins_its_arguments_to_code_so_each_item_must_be_plain(line: str) -> None:
     command = JobCommand(tuple(line.split()), batch=2)
     assert command.arguments([b"a", b"b"]) == line.replace("{}", "a b").encode().split()
-    with pytest.raises(Misuse, match="a shell would read this item as code"):
+    with pytest.raises(Misuse, match="the shell in your command would read it as code"):
         command.arguments([b"a", b"b;c"])
 
 

@@ -46,7 +46,7 @@ CALLS = {
     f"placement.HashRing(['a'], points={HUGE})": "from 1 to 1048576",
     f"placement.HashRing({{'a': {HUGE}}})": "finite",
     "placement.HashRing(map(str, range(300)), points=1 << 20)": "a ring has 16,777,216 at most",
-    f"placement.HashRing(['a']).get_nodes('k', {HUGE})": r"from 1 to 1 \(the number of nodes\)",
+    f"placement.HashRing(['a']).get_nodes('k', {HUGE})": "from 1 to 1, not .*: n is the number of nodes",
     f"placement.MultiProbe(['a'], probes={HUGE})": "from 1 to 1000",
     f"placement.Maglev(['a'], table_size={HUGE})": "from 2 to 67108864",
     f"placement.BoundedLoads(placement.HashRing(['a']), {HUGE})": "a number from 0",
@@ -118,7 +118,7 @@ def test_a_ring_stays_within_its_limit_when_nodes_change(monkeypatch: pytest.Mon
     monkeypatch.setattr(ring, "MAX_RING_POINTS", 500)
     placed = ring.HashRing(["a", "b", "c"])
     for change in (lambda: placed.add_node("d"), lambda: placed.set_weight("a", 2)):
-        with pytest.raises(Misuse, match="make 640 points, but a ring has 500 at most"):
+        with pytest.raises(Misuse, match=r"make 640 points \(virtual nodes\), but a ring has 500 at most"):
             change()
     placed.remove_node("a")
     placed.add_node("d")

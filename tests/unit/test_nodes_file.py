@@ -118,7 +118,7 @@ def test_options_count_more_than_the_file(tmp_path: Path) -> None:
         ("n.toml", "nodes = ['a']\nalgorithm = 'rung'", "{}:2:1: no algorithm is called 'rung'; known: ring"),
         ("n.toml", "nodes = ['a']\nalgorithm = 7", "{}:2:1: no algorithm is called 7"),
         ("n.toml", "nodes = ['a']\npoints = 0", "{}: points must be a whole number"),
-        ("n.toml", "nodes = ['a']\nhash = 'crc'", "{}: no hash is called 'crc'"),
+        ("n.toml", "nodes = ['a']\nhash = 'crc'", "{}: unknown hash function 'crc'"),
         ("n.toml", "nodes = ['a']\nhash = ['md5']", "{}:2:1: hash must be a single value"),
         ("n.toml", "nodes = ['a', 'b',\n  'a']", "{}:2:4: the node 'a' is given twice"),
         ("n.toml", "nodes = ['a', 2]", "{}:1:1: a node's name must be text, not 2"),
@@ -126,11 +126,15 @@ def test_options_count_more_than_the_file(tmp_path: Path) -> None:
         ("n.toml", "nodes = 'a'", "{}:1:1: nodes must be a list of names or a table, not 'a'"),
         ("n.toml", "nodes = []", "{}:1:1: there are no nodes"),
         ("n.toml", "node = ['a']", "{}: there is no list or table"),
-        ("n.toml", "[nodes]\na = 1\nb = { wieght = 2 }", "{}:3:7: a node can have weight and zone, not 'wieght'"),
+        (
+            "n.toml",
+            "[nodes]\na = 1\nb = { wieght = 2 }",
+            "{}:3:7: a node can have the fields 'weight', 'zone' and 'url', not 'wieght'",
+        ),
         (
             "n.toml",
             "[nodes]\nb = 1\ndb.example.com = 2",
-            "{}:3:4: a node can have weight and zone, not 'example' (quote a name",
+            "{}:3:4: a node can have the fields 'weight', 'zone' and 'url', not 'example' (quote a name",
         ),
         ("n.toml", "[nodes]\na = 1\nb = { weight = 'x' }", "{}:3:7: the weight of node 'b' must be a number, not 'x'"),
         ("n.toml", "[nodes]\na = true", "{}:2:1: the weight of node 'a' must be a number, not True"),
@@ -163,7 +167,7 @@ def test_options_count_more_than_the_file(tmp_path: Path) -> None:
         ("n.txt", "# nobody\n\n", "{}: there are no nodes"),
         ("n.txt", b"a\nb\xffc\n", "{}:2:2: this is not UTF-8"),
         ("n.json", '{"version": 1,\n "nodes" {}}', "{}:2:10: Expecting ':' delimiter"),
-        ("n.json", '{"version": 1}', "{}: a placement's saved data lacks the field 'algorithm'"),
+        ("n.json", '{"version": 1}', "{}: the saved assignment of keys to nodes lacks the field 'algorithm'"),
         ("n.json", "[]", "{}: there are no nodes"),
     ],
 )
@@ -185,8 +189,17 @@ def test_a_mistake_is_told_with_its_file_line_and_column(
         ("a,b,a", "'a,b,a':1:5: the node 'a' is given twice"),
         ("/no/such/file", "/no/such/file: there is no such file; if you meant node names, separate them with commas"),
         ("", "the list of nodes is empty, perhaps because a variable is not set"),
-        ("a,weight=2", "'a,weight=2':1:3: 'weight=2' is not a node: write a weight as in a=2"),
-        ("a=1,5,b=2", "'a=1,5,b=2':1:5: 5 may be a node or the decimals of a weight: write it as in a=1.5"),
+        (
+            "a,weight=2",
+            "'a,weight=2':1:3: 'weight=2' is not allowed in a comma-separated list of nodes: write a weight as in a=2",
+        ),
+        (
+            "a=1,5,b=2",
+            (
+                "'a=1,5,b=2':1:5: cannot tell whether 1,5 is one decimal number, or a weight followed by a node "
+                "named 5: write a fractional weight with a dot, as in a=1.5"
+            ),
+        ),
         ("/", "/: Is a directory"),
     ],
 )
