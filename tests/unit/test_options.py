@@ -23,7 +23,10 @@ def test_a_duration_is_in_seconds_or_names_its_unit(text: str, seconds: float) -
 def test_another_text_is_refused_with_examples_of_durations(text: str) -> None:
     with pytest.raises(click.BadParameter) as refused:
         DURATION.convert(text, None, None)
-    assert refused.value.message == f"{text!r} is not a duration; write it as in 90, 500ms, 90s, 1.5m, 2h or 1d"
+    assert refused.value.message == (
+        f"{text!r} is not a duration; give a number of seconds, or a number with a unit, such as 500ms, 90s, 1.5m, "
+        "2h or 1d"
+    )
 
 
 @pytest.mark.parametrize(("text", "says"), [("50ms", "the shortest duration is 100ms"), ("0", "more than 0"),

@@ -73,7 +73,7 @@ def test_a_restored_client_that_was_closed_is_replaced(sqlite_url: str) -> None:
 def test_what_no_other_process_could_use_is_refused_with_the_reason(sqlite_url: str) -> None:
     client = holdfast.connect(sqlite_url)
     lease = client.lock("x").acquire()
-    with pytest.raises(Misuse, match=r"lock:x belongs to .* detach\(\)"):
+    with pytest.raises(Misuse, match=r"lock:x belongs to .* lease\.detach\(\)"):
         pickle.dumps(lease)
     client.close()
     with pytest.raises(Misuse, match="was closed"):

@@ -39,8 +39,8 @@ def sticky(hf: Any, **options: Any) -> Any:
         (lock, lock, "reentrant=True"),
         (sticky, sticky, "reentrant=True"),
         (write, write, "reentrant=True"),
-        (write, read, "may read without"),
-        (read, write, "read again"),
+        (write, read, "skip the read lock"),
+        (read, write, "read your data again"),
     ],
 )
 def test_an_acquire_that_would_wait_for_its_own_thread_or_task_says_so_at_once(
@@ -73,7 +73,7 @@ def test_a_reader_may_read_again_unless_a_writer_waits_for_it(api: Api) -> None:
             writer = hf.session.new_claim_state(write(hf)._spec.turnstile, write(hf)._spec.weight, 15.0)
             request = hf.engine.enter(writer.turnstile, writer.claim, False)
             hf.engine.blocking_link().call(request, 1.0)
-            with pytest.raises(Misuse, match="a writer waits"):
+            with pytest.raises(Misuse, match="a writer is waiting"):
                 await go(read(hf).acquire())
             async with held(read(hf, reentrant=True)) as third:
                 assert third.is_held

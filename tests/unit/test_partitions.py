@@ -148,7 +148,7 @@ def test_members_who_disagree_on_the_count_are_refused(api: Api) -> None:
     async def scenario(hf: Any) -> None:
         first = await go(hf.partitions("p", 8).join())
         with pytest.raises(
-            Misuse, match=r"'p' must use the same count: it is 9 in this process, but 8 is used by \S+$"
+            Misuse, match=r"'p' must use the same count of partitions: it is 9 in this process, but 8 is used by \S+$"
         ):
             await go(hf.other().partitions("p", 9).join())
         another = hf.other().partitions("p", 9)
@@ -183,7 +183,7 @@ def test_a_callback_that_raises_costs_nothing_but_a_line_in_the_log(
 
     with caplog.at_level(logging.ERROR, "holdfast.partitions"):
         api.run(scenario)
-    assert sum("of partitions p raised an error" in line for line in caplog.messages) == 16
+    assert sum("for the partition set p raised an error" in line for line in caplog.messages) == 16
 
 
 def test_changes_that_nobody_asks_for_pile_up_nowhere(api: Api) -> None:

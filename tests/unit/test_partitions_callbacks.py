@@ -336,7 +336,8 @@ def test_a_callback_that_never_returns_keeps_its_partition_for_a_bounded_time(
 
     with caplog.at_level("ERROR", "holdfast.partitions"):
         clients.run(scenario)
-    assert any("partition 3 of p is handed over although the application has not" in line for line in caplog.messages)
+    told = "partition 3 of p is handed over to its next owner by force, because the application did not give it up"
+    assert any(told in line for line in caplog.messages)
 
 
 # -- the protocol alone

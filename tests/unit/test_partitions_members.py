@@ -119,7 +119,8 @@ def test_two_live_members_with_one_name_are_refused_and_who_it_is_is_said(api: A
         first = await joined(hf, name="w", **ledger.callbacks("first"))
         ledger.moved()
         with pytest.raises(
-            Misuse, match=r"'p' already have a live member named 'w': .*give each member a name of its own"
+            Misuse,
+            match=r"'p'\), because there is already a live member named 'w': .*give each member a name of its own",
         ):
             await go(hf.other().partitions("p", COUNT).join(name="w"))
         await go(hf.clock.advance(5))
@@ -145,7 +146,7 @@ def test_a_senior_member_that_does_nothing_is_stepped_in_for(api: Api) -> None:
     [
         ({"weight": 0}, "weight must be a whole number from 1"),
         ({"weight": 1.5}, "weight must be a whole number from 1"),
-        ({"grace_s": 5}, "also pass name="),
+        ({"grace_s": 5}, "grace_s needs name="),
         ({"grace_s": -1, "name": "w"}, "grace_s must be from 0"),
         ({"name": ""}, "member's name must be 1 to 512 bytes"),
         ({"revoke_timeout_s": 0}, "revoke_timeout_s must be a finite number"),
@@ -250,7 +251,7 @@ def test_who_has_read_events_and_leaves_lets_go_of_all(api: Api, caplog: pytest.
         assert event.kind == "ASSIGNED", "one is being worked on, and three are not read yet"
         await go(share.leave())
         assert await go(hf.partitions("p", 4).owners()) == {}
-        assert "the application has not finished" not in caplog.text
+        assert "the application did not give it up" not in caplog.text
 
     api.run(scenario)
 
@@ -352,7 +353,8 @@ def test_what_nobody_can_process_is_reported_and_does_not_circle(api: Api, caplo
         await go(two.owned[bad].decline())
         await go(hf.clock.advance(5))
         ledger.moved()
-        assert f"partitions of p have no owner, since every member has declined them: {bad} (" in caplog.text
+        told = f"partitions of p have no owner, since every member process has refused them with decline(): {bad} ("
+        assert told in caplog.text
         assert len((await go(hf.partitions("p", COUNT).assignment())).declined()[bad]) == 2
         await go(hf.clock.advance(40))
         assert ledger.moved() == set()
@@ -372,7 +374,7 @@ def test_a_partition_whose_only_able_member_leaves_is_reported(api: Api, caplog:
         assert "no owner" not in caplog.text
         await go(two.leave())
         await go(hf.clock.advance(5))
-        assert f"have no owner, since every member has declined them: {bad} (" in caplog.text
+        assert f"have no owner, since every member process has refused them with decline(): {bad} (" in caplog.text
         assert len(one.owned) == COUNT - 1
 
     api.run(scenario)

@@ -221,7 +221,7 @@ def test_a_change_is_told_in_words(change: object, said: str) -> None:
 def test_what_moves_in_vain_is_told() -> None:
     before, after, plan = changed("maglev", 10)
     told = in_words(before, after, plan)
-    assert "of that is between nodes that did not change" in told
+    assert "of the moved data goes between nodes that did not change" in told
 
 
 # Fitting.

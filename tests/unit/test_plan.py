@@ -370,7 +370,7 @@ def test_any_algorithm_can_be_planned_for_keys(algorithm: str, n: int) -> None:
 @pytest.mark.parametrize("algorithm", OTHERS)
 def test_without_ranges_and_keys_there_is_no_plan(algorithm: str) -> None:
     placement = make(algorithm, ["a", "b"])
-    with pytest.raises(Unsupported, match=f"{type(placement).__name__} has no ranges of hashes"):
+    with pytest.raises(Unsupported, match=f"{type(placement).__name__} cannot list the ranges of hashes"):
         placement.plan(placement)
     with pytest.raises(Misuse, match=f"algorithm is 'ring' before and '{algorithm}' after"):
         HashRing(["a", "b"]).plan(placement, keys=KEYS)
@@ -428,10 +428,10 @@ def spoiled(data: dict[str, Any], path: str, value: Any) -> dict[str, Any]:
         ("steps.0.first", "12", "16 hexadecimal digits"),
         ("steps.0.last", "zzzzzzzzzzzzzzzz", "step 0"),
         ("steps.0.last", "ffffffffffffffff", "sorted"),
-        ("steps", 5, "not a plan's data"),
-        ("hash", "crc32", "no hash is called"),
+        ("steps", 5, r"not in the format that Plan\.to_dict\(\) returns"),
+        ("hash", "crc32", "unknown hash function"),
         ("replicas", -3, "whole numbers"),
-        ("ideal", "much", "ideal must be a number"),
+        ("ideal", "much", "'ideal' must be a number"),
     ],
 )
 def test_data_with_a_mistake_in_it_is_refused(path: str, value: Any, told: str) -> None:

@@ -63,7 +63,7 @@ def test_a_call_that_fails_is_sent_again_after_growing_pauses(runtime: Runtime) 
 def test_a_call_gives_up_when_its_patience_is_over_and_says_how_often_it_tried(runtime: Runtime) -> None:
     runtime.down = True
     with pytest.raises(
-        Unavailable, match=r"memory did not serve the ping request \(tried 1\d times in 5\.0 s\): scripted"
+        Unavailable, match=r"the ping request to memory failed \(the client tried 1\d times in 5\.0 s\): scripted"
     ):
         drive(runtime.session.call(runtime.engine.ping()))
     assert START_S + 4 < runtime.time <= START_S + 5
@@ -198,7 +198,7 @@ def test_a_release_that_finds_nothing_says_that_the_lease_was_lost_and_tells_who
     claim_state.on_lost.append(lambda: told.append("lost"))
     runtime.ask(runtime.engine.leave(LOCK, claim_state.claim.id, True))
     runtime.engine.tombstones.clear()
-    with pytest.raises(LeaseLost, match="memory did not know the claim when it was released"):
+    with pytest.raises(LeaseLost, match="memory no longer had a record of the lease when it was released"):
         drive(runtime.session.release(claim_state))
     assert told == ["lost"]
     assert runtime.kinds() == ["lost"], "not as one that was released"

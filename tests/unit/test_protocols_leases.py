@@ -173,7 +173,7 @@ def test_the_engines_word_ends_a_lease_at_once(runtime: Runtime) -> None:
     runtime.ask(runtime.engine.leave(LOCK, claim_state.claim.id, True))
     rounds(runtime, 5.5)
     assert handle.state == "LOST"
-    with pytest.raises(LeaseLost, match="memory no longer knows the claim"):
+    with pytest.raises(LeaseLost, match="memory no longer has a record of the lease"):
         drive(runtime.session.release(claim_state))
     assert not other.ended, "and no other"
 
@@ -392,7 +392,9 @@ def test_an_earlier_holder_and_an_earlier_opening_are_refused(runtime: Runtime) 
         lambda: cell.put(runtime.session, reopened, b"x", []),
         lambda: cell.read_own(runtime.session, reopened, []),
     ):
-        with pytest.raises(StaleToken, match=f"with token {second.token}; this lease has the token {first.token}"):
+        with pytest.raises(
+            StaleToken, match=f"with fencing token {second.token}; this lease has the token {first.token}"
+        ):
             drive(stale())
     assert drive(cell.read(runtime.session, "c", None)).value is None
 

@@ -119,7 +119,7 @@ def test_a_waiter_that_gets_no_signals_for_its_patience_leaves_with_one_clear_er
     runtime.deaf_until = START_S + 60
     runtime.ask(runtime.engine.enter(LOCK, Claim("other", 1, 60.0), False))
     with pytest.raises(
-        Unavailable, match=r"memory did not serve the signals request \(tried 1\d times in 5\.0 s\): scripted"
+        Unavailable, match=r"the signals request to memory failed \(the client tried 1\d times in 5\.0 s\): scripted"
     ):
         drive(lease.acquire(runtime.session, lease.new_claim_state(runtime.session, LockSpec(LOCK)), Queue(), None))
     assert [claim.id for claim in runtime.look().claims] == ["other"]
@@ -202,7 +202,7 @@ def test_a_put_refused_after_a_try_whose_answer_was_lost_does_not_say_that_it_ch
 
     opening = opened(runtime)
     runtime.answers["put"] = [overtaken]
-    with pytest.raises(StaleToken, match="may have been done") as refused:
+    with pytest.raises(StaleToken, match="may have been applied anyway") as refused:
         drive(cell.put(runtime.session, opening, b"one", []))
     assert refused.value.maybe_written
     assert (drive(cell.read(runtime.session, "c", None)).value == b"one") is landed

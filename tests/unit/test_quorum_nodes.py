@@ -175,7 +175,7 @@ def test_a_refused_password_is_told(three: Three, tmp_path: Path, take: Take) ->
 @BOTH
 def test_one_host_that_does_not_exist_is_done_without(three: Three, take: Take, caplog: Any) -> None:
     assert take(url_of([three[0].port, three[1].port, free_port()])).token > 0
-    assert "left out" in caplog.text
+    assert "is down, and gets no requests" in caplog.text
 
 
 @BOTH

@@ -550,7 +550,7 @@ def test_forbidden_signals_are_one_clear_error(
     user: User, server: Server, missing: str, connect: Callable[..., User]
 ) -> None:
     limited = connect(with_rights(server, *ENOUGH, missing))
-    with pytest.raises(Misuse, match="forbids what holdfast needs"):
+    with pytest.raises(Misuse, match="forbids a command, key or channel that holdfast needs"):
         limited.listen()
 
 
@@ -559,7 +559,7 @@ def test_forbidden_operations_are_one_clear_error(
     user: User, server: Server, missing: str, connect: Callable[..., User]
 ) -> None:
     limited = connect(with_rights(server, *ENOUGH, missing))
-    with pytest.raises(Misuse, match="forbids what holdfast needs"):
+    with pytest.raises(Misuse, match="forbids a command, key or channel that holdfast needs"):
         limited.enter("a")
 
 
@@ -707,7 +707,7 @@ def test_asyncio_calls_are_bounded_and_go_on_after_a_restart(own_server: Server)
 def test_asyncio_signals_that_are_forbidden_are_one_clear_error(user: User, server: Server) -> None:
     async def main(engine: RedisEngine, link: Any) -> None:
         limited = RedisEngine(with_rights(server, *ENOUGH, "-subscribe")).async_link()
-        with pytest.raises(Misuse, match="forbids what holdfast needs"):
+        with pytest.raises(Misuse, match="forbids a command, key or channel that holdfast needs"):
             await limited.listen(lambda signal: None, lambda: None)
         await limited.close()
 

@@ -233,7 +233,7 @@ def test_a_client_that_cannot_renew_what_it_has_in_time_takes_nothing_more_and_s
     drive(runtime.session.renewer._round())
     assert len(sent) == 2
     runtime.calls.clear()
-    with pytest.raises(Unavailable, match="renewals are late: this client has 20 leases"):
+    with pytest.raises(Unavailable, match="renewals are late: this client cannot keep up with renewing the 20 locks"):
         take(runtime, "another")
     assert "enter" not in runtime.ops()
     assert len(caplog.records) == 1
@@ -291,7 +291,10 @@ def test_many_handles_that_were_thrown_away_are_one_warning(runtime: Runtime) ->
     with pytest.warns(ResourceWarning) as warned:
         drive(runtime.session.renewer._release_orphans())
     assert [str(one.message) for one in warned] == [
-        "a lease on lock:0 was never released, nor were those on lock:1, lock:2, lock:3 and 1,196 others"
+        (
+            "a lease on lock:0 was never released, nor were those on lock:1, lock:2, lock:3 and 1,196 others; holdfast "
+            "cleans up such leases at garbage collection, but your code should call release() or use a 'with' block"
+        )
     ]
 
 

@@ -97,7 +97,7 @@ def test_the_page_says_what_held_and_for_how_many(tmp_path: Path) -> None:
     page = read(report.write(tmp_path).read_text())
     owns = sum(event["what"] == "own" for event in events)
     assert "All promises were kept." in page.said
-    assert f"0 violations in {owns} turns" in page.said
+    assert f"0 violations in {owns} acquisitions" in page.said
     assert f"held ({owns})" in page.said
     assert page.tags.count("svg") >= 4
     assert set(page.tags).isdisjoint({"script", "link", "img", "iframe", "object"})
@@ -112,7 +112,7 @@ def test_the_page_says_what_did_not_hold_and_shows_it(tmp_path: Path) -> None:
     page = read(report.write(tmp_path).read_text())
     assert "2 violations of what was promised." in page.said  # admission and owners
     assert "1 × two at once" in page.said
-    assert "b was admitted to 'k' while a held it: 2 of 1 in use" in page.said
+    assert "b acquired 'k' while a held it: 2 of 1 permits in use" in page.said
     assert "3.000000 s  b own key='k' id=2" in page.said
 
 
@@ -139,7 +139,7 @@ def test_of_several_storms_each_has_its_part_and_how_to_do_it_again(tmp_path: Pa
         (tmp_path / name / "verdicts.json").write_text(json.dumps(told))
     page = read(report.write(tmp_path).read_text())
     assert page.said.count("All promises were kept.") == 2
-    assert "300 turns in 60 s, while 4 faults" in page.said
+    assert "acquired locks 300 times in 60 s, while 4 faults" in page.said
     assert (
         "holdfast storm --engine redis --for 60s --seed 7 --members 3 --workload test --faults kill,pause" in page.said
     )

@@ -512,7 +512,7 @@ def test_a_number_of_replicas_that_makes_no_sense_is_refused(n: Any) -> None:
 
 def test_excluding_too_many_is_refused() -> None:
     ring = HashRing(["a", "b", "c"])
-    with pytest.raises(Misuse, match=r"from 1 to 2 \(the number of nodes that are not excluded\)"):
+    with pytest.raises(Misuse, match=r"from 1 to 2, not 3: .* there are 2 nodes that are not excluded"):
         ring.get_nodes("key", 3, exclude=["a", "stranger"])
     with pytest.raises(Misuse, match="every node"):
         ring.get_node("key", exclude=iter("abc"))
@@ -572,7 +572,7 @@ def test_data_of_a_newer_release_or_with_a_mistake_is_refused(change: dict[str, 
     data = HashRing(["a"]).to_dict()
     with pytest.raises(Misuse, match=says):
         HashRing.from_dict(data | change)
-    with pytest.raises(Misuse, match="lacks hash"):
+    with pytest.raises(Misuse, match="lacks required fields: hash"):
         HashRing.from_dict({field: value for field, value in data.items() if field != "hash"})
     not_data: Any = [1]
     with pytest.raises(Misuse, match="mapping"):

@@ -31,7 +31,9 @@ async def suspends() -> None:
 
 
 def test_a_protocol_that_awaits_something_foreign_fails_loudly() -> None:
-    with pytest.raises(RuntimeError, match=r"suspends.* awaited something that needs one; .* methods of ThreadRuntime"):
+    with pytest.raises(
+        RuntimeError, match=r"suspends.* awaited something that needs an event loop, .* methods of ThreadRuntime"
+    ):
         drive(suspends())
 
 

@@ -284,9 +284,9 @@ def test_no_lease_is_called_over_before_it_was_seen_what_the_helper_renewed() ->
 def test_who_cannot_be_helped_is_told_why(connect: Any) -> None:
     for url, why in (
         ("memory://", "exist in this process alone"),
-        ("zookeeper://127.0.0.1:1", "no other process can renew"),
-        ("etcd://127.0.0.1:1", "no other process can renew"),
-        ("postgresql://127.0.0.1:1/x?ends_with_connection=true", "no other process can renew"),
+        ("zookeeper://127.0.0.1:1", "a helper process cannot renew"),
+        ("etcd://127.0.0.1:1", "a helper process cannot renew"),
+        ("postgresql://127.0.0.1:1/x?ends_with_connection=true", "a helper process cannot renew"),
     ):
         with pytest.raises(Unsupported, match=why):
             connect(url, renewer="process")
@@ -334,7 +334,7 @@ def test_a_process_that_cannot_go_on_says_why(tmp_path: Any, caplog: pytest.LogC
         with client.lock("x", ttl_s=60.0):
             eventually(lambda: helper._child.code is not None)
             helper.beat()
-    assert "but to another in the main program" in caplog.text
+    assert "leads to another in the main program, but to " in caplog.text
 
 
 def test_the_process_loads_neither_api_nor_asyncio_of_itself() -> None:

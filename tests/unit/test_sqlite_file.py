@@ -115,7 +115,8 @@ def test_a_damaged_file_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("layout", "told"), [(99, "layout 99, of a newer release.*upgrade"), (0, "layout 0, of an older release.*before")]
+    ("layout", "told"),
+    [(99, "by a newer release.*upgrade.*layout 99"), (0, "layout 0, an older storage format.*previous release")],
 )
 def test_an_unknown_layout_is_refused(tmp_path: Path, layout: int, told: str) -> None:
     path = tmp_path / "holdfast.db"
@@ -138,7 +139,7 @@ def test_a_folder_or_a_path_below_a_file_is_refused(tmp_path: Path) -> None:
     with pytest.raises(Misuse, match="is a folder"):
         ping(tmp_path)
     (tmp_path / "file").touch()
-    with pytest.raises(Misuse, match="cannot be made"):
+    with pytest.raises(Misuse, match="cannot be created"):
         ping(tmp_path / "file" / "holdfast.db")
 
 

@@ -305,7 +305,7 @@ def test_another_stores_node_and_two_names_for_one_server_are_told_and_left_alon
     nodes.boxes["b"].put("node", b"node", marker._replace(incarnation=new_incarnation("c", NEW, "1")).pack(), 0)
     drive(maintainer.round())
     assert "node a keeps the data of another store, other" in caplog.text
-    assert "node b is the server of another node: two names lead to it" in caplog.text
+    assert "node b holds the data of another node: the same server is listed under two names" in caplog.text
     assert set(maintainer.diagnosis.unusable) == {"a", "b"}
 
 

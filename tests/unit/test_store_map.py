@@ -83,7 +83,7 @@ def test_a_partition_that_is_done_stands_on_the_new_set_only_and_after_the_chang
 
 def test_one_change_at_a_time() -> None:
     moving = more(StoreMap.static(FIVE), new=Server("redis://h9"))
-    with pytest.raises(Misuse, match="changing already"):
+    with pytest.raises(Misuse, match="being changed already"):
         moving.begun(moving.nodes)
 
 
@@ -139,7 +139,7 @@ def test_what_is_no_map_is_refused(value: bytes) -> None:
 
 def test_the_map_of_a_newer_release_is_refused() -> None:
     value = StoreMap.static(FIVE).to_bytes().replace(b'"layout": 1', b'"layout": 2')
-    with pytest.raises(Misuse, match="of a newer release"):
+    with pytest.raises(Misuse, match="by a newer release"):
         StoreMap.from_bytes(value)
 
 

@@ -287,7 +287,7 @@ def test_a_node_of_another_store_is_refused(nodes: Nodes) -> None:
     after = one_more(nodes, before)
     serving(nodes, StoreMap("other", "another", {"f": after["f"]}, replicas=1, write=1, read=1))
     book = MemoryMapCell(before)
-    with pytest.raises(Misuse, match="node f, because it keeps the data of another store"):
+    with pytest.raises(Misuse, match="node f, because that node keeps the data of another store"):
         drive(DataMover(MemoryAccess(nodes, before), book, wall=lambda: nodes.now_s).begin(after))
     assert not book.written
 
@@ -301,7 +301,8 @@ def test_a_move_that_does_not_get_on_says_why_and_is_gone_on_with_later(nodes: N
     drive(mover.begin(one_more(nodes, before)))
     nodes.down.update("ab")
     with pytest.raises(
-        Unavailable, match=r"too few nodes know the new epoch 2 .* cannot continue: .*a.* did not answer"
+        Unavailable,
+        match=r"cannot continue .*, because a.* did not answer, .* too few nodes have received .* \(version 2\)",
     ):
         drive(mover.carry_out())
     nodes.down.clear()

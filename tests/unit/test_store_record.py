@@ -41,7 +41,7 @@ def test_a_record_comes_back_as_it_was_packed_and_its_head_tells_all_but_the_val
 
 
 def test_a_record_of_another_release_is_not_guessed_at() -> None:
-    with pytest.raises(Misuse, match="of a newer release"):
+    with pytest.raises(Misuse, match="by a newer release"):
         unpack(b"\x09" + bytes(60))
 
 

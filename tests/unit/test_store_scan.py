@@ -147,5 +147,5 @@ def test_a_request_is_repeated_after_a_failed_connection_but_not_after_a_timeout
 def test_a_scan_that_could_miss_a_key_fails(nodes: Nodes) -> None:
     access = access_to(nodes)
     nodes.down.update("abc")
-    with pytest.raises(Unavailable, match=r"cannot list all keys, because too few nodes answer: .*connection refused"):
+    with pytest.raises(Unavailable, match=r"cannot list all keys, because too few nodes answer; .*connection refused"):
         found(access)

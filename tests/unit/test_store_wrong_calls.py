@@ -43,10 +43,10 @@ def call(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Callable[[
     [
         (
             lambda s: s.set("k", b"v", ex=60),
-            r"'ex'; the lifetime is ttl_s, in seconds.*set\(key, value, \*, ttl_s",
+            r"'ex'; to make a value expire, pass ttl_s=, in seconds.*set\(key, value, \*, ttl_s",
         ),
-        (lambda s: s.set("k", b"v", time=60), "the lifetime is ttl_s"),
-        (lambda s: s.set("k", b"v", 60), "too many positional arguments; the lifetime is ttl_s"),
+        (lambda s: s.set("k", b"v", time=60), "to make a value expire, pass ttl_s="),
+        (lambda s: s.set("k", b"v", 60), "too many positional arguments; to make a value expire, pass ttl_s="),
         (lambda s: s.set("k", b"v", nx=True), r"cas\(key, value, version=None\)"),
         (lambda s: s.set("k"), "missing a required argument: 'value'"),
         (lambda s: s.set(name="k", value=b"v"), "the first argument is key"),
@@ -66,20 +66,23 @@ def call(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Callable[[
         (lambda s: s.delete_many(None), "keys must be a list of keys, not None"),
         (lambda s: s.delete_many(iter(["\udc80", "k"])), "cannot be encoded as UTF-8"),
         (lambda s: s.incr("n", 10**4000), "at most 4000 digits"),
-        (lambda s: s.get_or_fill("k", bytes, lock=True), "lock must be a client from holdfast.connect"),
+        (lambda s: s.get_or_fill("k", bytes, lock=True), "lock= must be a client from holdfast.connect"),
         (lambda s: s.get_or_fill("k", bytes, wait_s="3"), "wait_s must be a number of seconds"),
-        (lambda s: s.scan(0), "prefix is the beginning of keys"),
+        (lambda s: s.scan(0), "prefix must be str or bytes that the keys start with"),
         (lambda s: s.restore([("k", b"v", float("nan"))]), "expires_at must be a Unix time"),
         (lambda s: s.restore([("k", b"v", float("inf"))]), "expires_at must be a Unix time"),
-        (lambda s: s.restore(None), r"takes the items of export\(\)"),
-        (lambda s: s.keys("user:*"), "the beginning of keys, not a pattern: write 'user:'"),
-        (lambda s: s.scan(match="user:*"), "the beginning of the keys, prefix"),
+        (lambda s: s.restore(None), r"takes the items that export\(\) returned"),
+        (lambda s: s.keys("user:*"), "the keys start with, not a pattern with a wildcard: use 'user:'"),
+        (lambda s: s.scan(match="user:*"), "pass prefix= to select the keys that begin with it"),
         (lambda s: s.get(["a", "b"]), "get_many"),
         (lambda s: s.set("k", "text"), r"value\.encode\(\)"),
         (lambda s: s.set("k", 7), r"str\(value\)\.encode\(\), or count with incr"),
         (lambda s: s.set("k", {"a": 1}), r"json\.dumps"),
         (lambda s: s.set("k", None), "use delete"),
-        (lambda s: s.set("k", b"v", ttl_s=0.0), "above 0, or None for ever, not 0.0; to remove a value use delete"),
+        (
+            lambda s: s.set("k", b"v", ttl_s=0.0),
+            r"above 0 \(or None for no expiry\), not 0.0; to remove a value, use delete",
+        ),
         (lambda s: s.set("k", b"v", ttl_s=MINUTE), r"total_seconds\(\)"),
         (lambda s: s["k"], r"instead of store\[key\] use get\(key\)"),
         (lambda s: s.__setitem__("k", b"v"), r"use set\(key, value\)"),
@@ -88,7 +91,7 @@ def call(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Callable[[
         (list, r"use scan\(\)"),
         (len, r"use count\(\)"),
         (lambda s: s.setex("k", 60, b"v"), r"store has no setex\(\) method: use set\(key, value, ttl_s=seconds\)"),
-        (lambda s: s.expire("k", 60), "gives a value another lifetime"),
+        (lambda s: s.expire("k", 60), "to change only the TTL and keep the value"),
         (lambda s: s.hset("k", "field", b"v"), "serialize the whole structure"),
         (lambda s: s.pipeline(), r"get_many\(keys\) and set_many\(values\)"),
         (lambda s: s.get_or_set("k", b"v"), r"get_or_fill\(key, fill\)"),
@@ -109,9 +112,9 @@ def test_a_store_is_made_with_nodes(tmp_path: Path) -> None:
 
 def test_nodes_and_options_of_other_libraries_are_refused_with_the_right_ones() -> None:
     for make in (holdfast.ShardedStore, holdfast.ShardedStore.cache, aio.ShardedStore):
-        with pytest.raises(Misuse, match=r"nodes must be a list of URLs, as .* not NoneType"):
+        with pytest.raises(Misuse, match=r"nodes must be a list of URLs, not NoneType: for example, "):
             make(None)  # type: ignore[arg-type]
-        with pytest.raises(Misuse, match="'timeout'; within_s says how long"):
+        with pytest.raises(Misuse, match="'timeout'; to limit how long a call may take, use within_s="):
             make(["redis://127.0.0.1:1"], timeout=3)  # type: ignore[call-arg]
 
 

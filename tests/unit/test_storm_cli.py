@@ -35,24 +35,29 @@ def said(*options: str) -> str:
 @pytest.mark.parametrize(
     ("options", "says"),
     [
-        (("--faults", "hope"), "'hope' is none of none, pause, kill, leave, cut, silence, slow, step, evict"),
-        (("--workload", "hope"), "'hope' is none of counter, set, semaphore, rwlock, election, partitions, cells"),
-        (("--rival", "hope"), "'hope' is none of redis-py, python-redis-lock, pottery"),
-        (("--rival", "kazoo", *GIVEN), "--rival chooses the engine"),
-        (("--engine", "rdeis"), "neither a URL nor one of the names sqlite, redis, quorum"),
+        (("--faults", "hope"),
+         "'hope' is not a valid choice; choose from: none, pause, kill, leave, cut, silence, slow, step, evict"),
+        (("--workload", "hope"),
+         "'hope' is not a valid choice; choose from: counter, set, semaphore, rwlock, election, partitions, cells"),
+        (("--rival", "hope"), "'hope' is not a valid choice; choose from: redis-py, python-redis-lock, pottery"),
+        (("--rival", "kazoo", *GIVEN), "--rival cannot be combined with --engine"),
+        (("--engine", "rdeis"),
+         "neither a URL nor one of the backends that can be started for the test: sqlite, redis, quorum"),
         (("--engine", "redsi://x"), "no engine is called 'redsi'"),
         (("--engine", "memory://"), "serves one process only"),
         (
             ("--engine", "redis://h.example:6379"),
-            "not on this machine, and there is no terminal to ask for confirmation: give --yes",
+            ("on another machine, so a fault-injection test against it needs confirmation, but there is no terminal "
+             "to ask on: give --yes"),
         ),
         (("--engine", "redis://me:secret@h.example"), "me:***@h.example"),
-        (("--engine", "sqlite", "--faults", "silence"), "no proxy can be placed between a member and this engine"),
-        (("--engine", "sqlite", "--faults", "flush"), "a server that the storm has started"),
-        ((*GIVEN, "--faults", "restart"), "a server that the storm has started"),
+        (("--engine", "sqlite", "--faults", "silence"),
+         "cannot route connections to this backend through its proxy"),
+        (("--engine", "sqlite", "--faults", "flush"), "a server that the test has started itself"),
+        ((*GIVEN, "--faults", "restart"), "a server that the test has started itself"),
         (("--engine", "redis+quorum://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", "--workload", "semaphore"),
          "the quorum engine has no weights"),
-        (("--for", "0s"), "must be more than 0"),
+        (("--for", "0s"), "needs a duration of more than 0"),
         (("--for", "soon"), "'soon' is not a duration"),
         (("--members", "0"), "--members"),
         (("--seed", "-1"), "--seed"),
@@ -79,7 +84,7 @@ def test_a_folder_that_cannot_be_made_is_told_before_the_storm() -> None:
     Path("file").touch()
     done = CliRunner().invoke(command, ("--out", "file/out", "--engine", "sqlite"))
     assert isinstance(done.exception, Misuse)
-    assert "nothing can be written to" in str(done.exception)
+    assert "is not a writable folder" in str(done.exception)
     done = CliRunner().invoke(command, ("--engine", "sqlite", "--engine", "sqlite"))
     assert isinstance(done.exception, Misuse)
 
@@ -94,7 +99,12 @@ def test_an_engine_elsewhere_is_asked_about_on_a_terminal(monkeypatch: pytest.Mo
     monkeypatch.setattr("holdfast.cli.storm.at_a_terminal", lambda: True)
     monkeypatch.setattr("click.confirm", no)
     assert said("--engine", "etcd://far.example") == "no"
-    assert asked == ["etcd://far.example is not on this machine. Test it, with names in a namespace of their own?"]
+    assert asked == [
+        (
+            "etcd://far.example is not on this machine. Test it anyway? The test keeps its locks and data in a "
+            "separate namespace."
+        )
+    ]
 
 
 def interrupted_while_an_engine_is_away() -> None:

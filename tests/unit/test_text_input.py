@@ -70,9 +70,18 @@ def test_joined_files_have_no_marks_in_the_middle() -> None:
     [
         (b"./a\0./b\0", "line 1 of the input has a NUL byte"),
         (b"a\nb\n" + "c\r\n".encode("utf-16-le"), "line 3 of the input has a NUL byte"),
-        (codecs.BOM_UTF16_LE + "a\n".encode("utf-16-le") + b"b", "the input begins as UTF-16, but not all of it is"),
-        (codecs.BOM_UTF16_LE + "a\n".encode("utf-16-le") + b"bc\r\n", "the input begins as UTF-16, but"),
-        (codecs.BOM_UTF16_LE + "a\r\n".encode("utf-16-le") + b"b\nabc\n", "the input begins as UTF-16, but"),
+        (
+            codecs.BOM_UTF16_LE + "a\n".encode("utf-16-le") + b"b",
+            "the start of the input is encoded as UTF-16, but not all of it is",
+        ),
+        (
+            codecs.BOM_UTF16_LE + "a\n".encode("utf-16-le") + b"bc\r\n",
+            "the start of the input is encoded as UTF-16, but",
+        ),
+        (
+            codecs.BOM_UTF16_LE + "a\r\n".encode("utf-16-le") + b"b\nabc\n",
+            "the start of the input is encoded as UTF-16, but",
+        ),
     ],
 )
 def test_what_is_no_text_is_refused(text: bytes, told: str) -> None:

@@ -90,21 +90,20 @@ def test_the_command_line_comes_before_the_environment() -> None:
 def test_an_option_of_cmd_without_dashes_before_it_gets_a_hint(option: str) -> None:
     done = called(f"x --batch 2 ./backup.sh {option}")
     assert done.exit_code == 2
-    assert (
-        f"put -- before ./backup.sh, as in -- ./backup.sh {option[:2] if option == '-full' else option};" in done.output
-    )
+    named = option[:2] if option == "-full" else option
+    assert f"to pass it to your program, write '-- ./backup.sh {named}';" in done.output
 
 
 def test_an_option_after_cmd_that_the_verb_takes_is_told() -> None:
     done = called("x ./backup.sh --timeout 5 -n 2")
     assert values(done) == {"name": "x", "cmd": ["./backup.sh"], "timeout": 5.0, "batch": 2}
-    assert "--timeout, --batch/-n after ./backup.sh is read by tool each" in done.output
+    assert "treats --timeout, --batch/-n after ./backup.sh as an option of 'tool each'" in done.output
 
 
 def test_dashes_that_only_cmd_could_need_are_told() -> None:
     done = called("x git log -- -n")
     assert values(done)["cmd"] == ["git", "log", "-n"]
-    assert "-- after git is read by tool each" in done.output
+    assert "treats -- after git as an option of 'tool each'" in done.output
     assert values(called("x -- git log -- -n"))["cmd"] == ["git", "log", "--", "-n"]
 
 

@@ -27,10 +27,7 @@ EXIT_CODES = (
     (UNAVAILABLE, "the engine cannot be reached"),
     (
         NOT_ACQUIRED,
-        (
-            "`holdfast run` timed out, `holdfast handover` found no new leader, or `holdfast store` found "
-            "another process changing the store"
-        ),
+        "`run` got no lock within --timeout, `handover` found no new leader, or another process is changing the store",
     ),
     (LEASE_LOST, "`holdfast run` lost its lease, and CMD was stopped"),
     (UNSAFE, "`holdfast doctor` found an unsafe setting; with --strict, risky and unreadable settings count too"),

@@ -116,9 +116,8 @@ class PlacementView(Lookup):
         rings have no such ranges, and raise `Unsupported`.
         """
         raise Unsupported(
-            f"{type(self).__name__} assigns keys to nodes one by one, not by ranges of hashes as HashRing "
-            "does: to plan a data migration, list the keys with plan(after, keys=...), or pass them to "
-            "`holdfast plan` on stdin"
+            f"{type(self).__name__} cannot list the ranges of hashes that each node stores (only HashRing can): to "
+            "plan a data migration, list the keys with plan(after, keys=...), or pass them to `holdfast plan` on stdin"
         )
 
     def _order(self, table: Table, key_hash: int) -> Iterator[str]:

@@ -38,7 +38,7 @@ def drive(protocol: Coroutine[Any, Any, T]) -> T:
     protocol.close()
     raise RuntimeError(
         f"internal error: the coroutine {protocol!r} awaited something that needs an event loop, but "
-        "holdfast's blocking API runs without one"
+        "holdfast's blocking API runs without one; it may await only the blocking methods of ThreadRuntime"
     )
 
 

@@ -26,9 +26,9 @@ class FaultKind(NamedTuple):
 
 
 FAULTS = {
-    "pause": FaultKind(6, "a worker process is paused (SIGSTOP), usually for longer than its leases last"),
+    "pause": FaultKind(6, "a member is paused (SIGSTOP), usually for longer than its leases last"),
     "kill": FaultKind(6, "a member is killed (SIGKILL) and replaced"),
-    "leave": FaultKind(2, "a worker process releases its locks, exits, and is replaced"),
+    "leave": FaultKind(2, "a member releases its locks, exits, and is replaced"),
     "cut": FaultKind(4, "a member's connections are reset", network=True),
     "silence": FaultKind(
         4, "a member's traffic is blocked, one way or both, without closing connections", network=True
