@@ -119,9 +119,8 @@ class BlockingLink(Protocol):
     Any thread may call any method, also after an interrupt such as Ctrl-C.
     """
 
-    # A background thread normally receives the server's notifications. A class that implements this protocol may let a
-    # thread that waits for a lock receive them directly instead. For that, add an attribute ``reading`` of the type
-    # `runtimes.threads.SignalReading`.
+    # An implementation may also have an attribute `reading`, of type `runtimes.threads.SignalReading`. With it, a
+    # thread that waits for a lock reads the server's notifications itself, without going through a background thread.
 
     @property
     def inbox(self) -> str:
@@ -130,10 +129,10 @@ class BlockingLink(Protocol):
 
     @property
     def lifeline(self) -> int | None:
-        """A file descriptor that shows the SQLite backend that this client is alive. It is None on other backends.
+        """A file descriptor that stays open while this client is alive. It is None unless the backend is SQLite.
 
-        SQLite frees a client's locks once no process has the descriptor open. Pass it to a child process to prevent
-        that while the child runs.
+        On SQLite, holdfast treats the client as dead and frees its locks once the descriptor is closed. A child process
+        that inherits the descriptor keeps it open.
         """
         ...
 
@@ -241,21 +240,20 @@ class Engine(Protocol):
         ...
 
     def enter(self, turnstile: Turnstile, claim: Claim, nowait: bool) -> Request[ClaimStatus]:
-        """Build a request to acquire the lock ``turnstile``, or to queue for it. ``claim``
-        identifies the client's attempt.
+        """Build a request to acquire the lock ``turnstile``, or to queue for it. ``claim`` identifies this attempt.
 
-        The result is one of these:
+        The server replies with one of these:
 
         - ADMITTED: the client now holds the lock.
-        - WAITING: the client waits in the queue.
-        - BUSY: the client would have to wait, but ``nowait`` is set. It has not joined the queue.
-        - TOMBSTONED: the request arrived after the client had cancelled the attempt.
+        - WAITING: the client is in the queue.
+        - BUSY: the lock is taken and ``nowait`` is set, so the client was not queued.
+        - TOMBSTONED: the client had already cancelled this attempt.
 
-        Repeating the request returns the attempt's current status. On WAITING and BUSY, the holders are told
-        that someone wants the lock.
+        On WAITING and BUSY, the server notifies the lock's holders that someone wants it. Resending the request is
+        safe, and returns the current status.
 
-        Raises `Misuse` if clients disagree on how many may hold the lock at once. Semaphores are exempt, so that they
-        can be resized while in use; see `core.turnstile`.
+        Raises `Misuse` if clients disagree on the lock's maximum number of holders. Semaphores skip this check, so that
+        they can be resized while in use.
         """
         ...
 
@@ -272,13 +270,12 @@ class Engine(Protocol):
         ...
 
     def renew(self, items: Sequence[tuple[Turnstile, Claim]]) -> Iterable[Request[dict[str, ClaimStatus]]]:
-        """Build the requests that renew a client's leases, and its places in lock queues. Both
-        expire unless they are renewed.
+        """Build the requests that keep a client's held locks and queued lock requests from expiring.
 
-        ``items`` pairs each lock with the client's entry in its queue. A long list is split into several requests. Each
-        result maps an entry's id to ADMITTED (holds the lock), WAITING or GONE.
+        ``items`` is a list of ``(lock, lock request)`` pairs. A long list is split into batches. The server's reply
+        maps each lock request's id to ADMITTED (held), WAITING or GONE.
 
-        The server also updates where it sends each entry's notifications, to ``entry.inbox``.
+        Renewing also saves each lock request's current notification address, ``inbox``, on the server.
         """
         ...
 
@@ -318,14 +315,16 @@ class Engine(Protocol):
     def put(
         self, cell: str, fence: Fence, version: int, op_id: str, value: bytes | None, changes: Sequence[Change]
     ) -> Request[CellReply]:
-        """Build a request that atomically updates the record named ``cell``.
+        """Build a request that writes atomically to the record named ``cell``. A record holds a byte string and a dict.
 
-        ``value`` replaces the record's main value, unless it is None. ``changes`` set or delete its key-value entries.
+        ``value``, unless None, replaces the byte string. ``changes`` set or delete keys of the dict.
 
-        The write is conditional. ``version`` must be the record's current version. ``fence`` carries the writer's
-        fencing token, and must be the one that last got write access through `open`.
+        The server accepts the write only if both of these are true:
 
-        ``op_id`` makes retries safe: the server executes requests with the same id only once.
+        - ``version`` is the record's current version.
+        - ``fence``, the writer's fencing token, is the one from the last successful `open` request.
+
+        Retries are safe: the server executes each ``op_id`` only once.
         """
         # On every backend, the cost of this request must depend only on how much data it writes, not on how much
         # the record already contains.

@@ -63,13 +63,13 @@ def token_of(token: int | HasToken) -> int:
 def sql(
     table: str, key: Mapping[str, Any], token: int | HasToken, *, column: str = "fence", mark: str = "%s"
 ) -> tuple[str, list[Any]]:
-    """Build an UPDATE statement that stores a fencing token in a table row. Return the statement and its parameters.
+    """Build an UPDATE statement that stores a fencing token in a table row. Return the statement and its parameters,
+    for you to execute with any database driver.
 
-    The statement changes nothing if the row already has a higher token, from a newer holder of the lock. Execute it
-    yourself if `holdfast.fence.row` does not support your database driver.
+    The statement changes nothing if the row already has a higher token, from a newer holder of the lock.
 
-    ``key`` identifies the row, as in ``{"id": 42}``. Tokens go into the column "fence"; pass ``column=`` to choose
-    another. Pass ``mark="?"`` or similar if your driver's placeholder is not ``%s``.
+    ``key`` identifies the row, as in ``{"id": 42}``. There are two keyword arguments. ``column`` names the token's
+    column, by default "fence". ``mark`` is your driver's placeholder, by default ``%s``.
     """
     for name in (table, column, *key):
         if not _NAME.fullmatch(name):
@@ -178,10 +178,10 @@ def _is_cross_slot(error: Exception) -> bool:
 
 @lru_cache(maxsize=1 << 10)
 def _fence_keys(key: str) -> tuple[str, str]:
-    """Return the name of the Redis key that stores the highest fencing token for ``key``, and an
-    alternative name for Redis Cluster.
+    """Return two candidate names for the Redis key that stores the highest fencing token of ``key``.
 
-    A cluster needs both keys in one hash slot. The alternative is '' if the usual name meets that need.
+    The first is the usual name. The second is a substitute for Redis Cluster, in the same hash slot as ``key``. It is
+    '' if no substitute is needed.
     """
     # The fencing token for the key "stock" is stored under "{stock}:fence". The braces are a Redis Cluster hash tag,
     # and put both keys into the same hash slot. A key that already has a hash tag just gets the suffix. Do not change

@@ -185,13 +185,15 @@ def is_named(address: str, prefix: str) -> bool:
 class Fence(NamedTuple):
     """A lock holder's permission to write a stored value. The server accepts writes only with the newest permission.
 
-    Permissions are ordered by their fencing ``token``, and then by the counter ``opening``.
+    A higher fencing ``token`` is newer. One holder can get several permissions, and
+    ``opening`` is their sequence number.
     """
 
     turnstile: str  # the lock that the client holds, such as "lock:invoice"
     token: int
     claim: str  # the id of the holder's entry in the lock's queue (`Claim.id`)
-    # How many times the lock holder has requested write access during this lease.
+    # Each time a lock holder opens a stored value for writing, it gets the next number, from 1. This orders writers
+    # that have the same fencing token.
     opening: int
 
 
@@ -216,20 +218,22 @@ class CellReply(NamedTuple):
     value: bytes | None = None
     # A write can set or delete several keys. This says for each key whether the server made the change.
     applied: tuple[bool, ...] = ()
-    # True if the stored value is protected by a different lock than the one that the client holds.
+    # True if the server refused write access because the client holds the wrong lock. Each stored
+    # value belongs to one lock.
     foreign: bool = False
     # If the client holds the wrong lock, this names the right one, such as "lock:invoice".
     turnstile: str = ""
-    # True if a refused write may still have reached some servers, so later reads may return it.
+    # True if a replicated write was rejected overall, but some replicas may have stored it.
+    # Later reads may then return it.
     unsure: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class CellSnapshot:
-    """The content of a lock-protected value at one moment, read without taking the lock.
+    """A snapshot of a stored value that only a lock's holder may write. It is read without taking the lock.
 
-    ``version`` rises with each write. ``token`` is the fencing token of the last lock holder that opened the value for
-    writing. Both are 0 if none ever has.
+    ``version`` rises with each write. ``token`` is the fencing token of the last holder that got write access. Both are
+    0 for a value that has never had a writer.
     """
 
     value: bytes | None = None
@@ -245,8 +249,8 @@ class Signal(NamedTuple):
     """
 
     kind: str
-    # The id of the lock request that this notification is about. If `kind` is CHANGED, it is instead the name of what
-    # changed, such as "lock:invoice".
+    # What the notification is about. This is usually the id of a lock request. For notifications of the kind CHANGED,
+    # it is a name such as "lock:invoice".
     key: str = ""
 
 
@@ -255,5 +259,5 @@ WANTED = "wanted"  # other clients are waiting for a lock that this client holds
 CHANGED = "changed"  # a client joined or left the queue of a watched lock or group
 UNSURE = "unsure"  # the connection that keeps the client's leases alive broke, so they may be lost
 GONE = "gone"  # the server no longer has this client's entry in the lock's queue
-LOST = "lost"  # the lease was lost; this is sent by the client's own renewal loop, not by the server
+LOST = "lost"  # Notifies a lock holder that its lease was lost. It comes from the client itself, not the server.
 NUDGE = "nudge"  # This only wakes a waiting thread or task. It is sent within this process, never by the server.

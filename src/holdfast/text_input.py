@@ -162,8 +162,8 @@ def _has_appended_utf8(text: str, *, is_end: bool) -> bool:
     """Return whether ``text``, decoded as UTF-16, seems to have UTF-8 lines appended. ``>>`` creates such
     files in some Windows shells.
 
-    The sign is a UTF-8 line ending misread as UTF-16. CRLF turns into U+0A0D. A plain newline turns into one of U+0A00
-    to U+0A7F, and is looked for only at the end of the file (``is_end``).
+    Look for the characters that UTF-8 line endings turn into when misread as UTF-16. ``is_end`` says whether ``text``
+    is the last part of the file.
     """
     return "\u0a0d" in text or (is_end and "\u0a00" <= text[-1:] <= "\u0a7f")
 
@@ -174,8 +174,8 @@ def _undecided(head: bytes) -> bool:
     """
     if any(len(head) < len(mark) and mark.startswith(head) for mark, _ in _MARKS):
         return True
-    # UTF-16 is recognized by the NUL byte beside its first newline. So if the input may be UTF-16, read on until
-    # one byte past that newline.
+    # Input that looks like UTF-16 cannot be identified until its first newline and the byte after it have arrived. In
+    # UTF-16, a newline takes two bytes.
     utf_16 = b"\0" in head or head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     return utf_16 and b"\n" not in head[:-1] and len(head) < BLOCK_BYTES
 

@@ -40,7 +40,7 @@ class Both:
 
     @property
     def name(self) -> str:
-        """The name of the holdfast lock, the new one of the two locks that a program holds during a migration."""
+        """The name of the holdfast lock that was passed as ``new`` to ``Both(old, new)``."""
         return self._new.name
 
     async def acquire(self, timeout_s: float | None = None) -> Lease:
@@ -57,8 +57,8 @@ class Both:
         new = self._new
         session, spec = self._live()
         waits_s = spec.timeout_s if timeout_s is None else timeout_s
-        # This call raises an error if the caller already holds the holdfast lock and would deadlock. It comes first,
-        # while there is nothing to undo.
+        # `strategy_for` raises an error if the caller would deadlock on a lock that it already holds. Check that before
+        # acquiring anything, so that the error needs no cleanup.
         leases.strategy_for(session, spec, waits_s, in_block=block is not None)
         lease = await self._acquire_pair(new.acquire, waits_s, block)
         if lease is None:
@@ -78,11 +78,11 @@ class Both:
     async def _acquire_pair(
         self, new: Callable[[float | None], Awaitable[Lease | None]], timeout_s: float | None, block: Both | None = None
     ) -> Lease | None:
-        """Acquire the old lock and then the new one, for a program that is migrating to holdfast's locks. Return the
-        new lock's lease, or None on a timeout.
+        """Acquire both locks of ``Both(old, new)``: first another library's lock, then a holdfast lock. Return the
+        holdfast lease, or None on a timeout.
 
-        The function ``new`` acquires the new lock, given the seconds that remain. ``block`` is the object in the
-        caller's ``async with`` statement, if there is one.
+        ``new(seconds_left)`` acquires the holdfast lock. ``block`` is ``x`` in ``async with x:``,
+        and None for a direct call.
         """
         session, spec = self._live()
         old = foreign_locks.adapter_for(self._old, on_tasks=True)

@@ -82,8 +82,9 @@ class OpenCell(StaysInProcess):
 
     @property
     def version(self) -> int:
-        """The version number of this stored value. It increases with every write, and also whenever a
-        lock holder gets write access.
+        """The version number of this stored value.
+
+        Every write increases it. So does `Cell.open`, which writes a lock holder's fencing token next to the value.
         """
         return self._opening.version
 
@@ -95,19 +96,19 @@ class OpenCell(StaysInProcess):
         return self._opening.fence.token
 
     async def put(self, value: bytes | None = None, changes: Sequence[Change] = ()) -> tuple[bool, ...]:
-        """Atomically update this record on the server. The record has one main value and a dict of entries.
+        """Write to this stored record in one atomic step. A record holds a byte string and a dict.
 
-        ``value``, if given, replaces the main value. Each item of ``changes`` sets or deletes one entry.
+        ``value``, if given, replaces the byte string. Each item of ``changes`` sets or deletes one key of the dict.
 
-        Return one bool per change: True if it was made. Deleting a missing entry gives False. So does a `Change` with
-        ``create=True`` if its entry already exists.
+        Return one bool per change. It is False if the key to delete was missing, or if a key with
+        ``create=True`` already existed.
 
-        Raises `StaleToken` if a later holder of the record's lock has taken over write access.
+        Raises:
 
-        Raises `Unavailable` if the server could not be reached, and the write certainly did not happen.
-
-        Raises `OutcomeUnknown` if no reply came within the client's request timeout, ``patience_s``. The write may have
-        happened, or may still happen, but never after your next `put`.
+        - `StaleToken` if another writer has taken over, with a newer fencing token.
+        - `Unavailable` if the server could not be reached. Nothing was written.
+        - `OutcomeUnknown` if no reply came within the client's timeout, ``patience_s``. The write may have happened, or
+          may happen later. It cannot overwrite your next `put`.
         """
         self._session.refuse_fork()
         async with self._lock:

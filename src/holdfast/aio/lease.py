@@ -63,10 +63,10 @@ class Lease(AsyncLeaseBase):
             error.add_note(str(lost))
 
     async def _raise_loss(self, error: BaseException | None) -> NoReturn:  # asyncio only
-        """Clean up after this lease was lost, and raise `LeaseLost`.
+        """Release this lost lease, and raise `LeaseLost` from ``error``.
 
-        The loss has cancelled the ``async with`` block that relied on the lease. ``error`` is that cancellation, and
-        becomes the cause of the `LeaseLost`.
+        When the lease was lost, holdfast cancelled the task that was using it. ``error`` is the
+        resulting `CancelledError`.
         """
         try:
             await self.release()

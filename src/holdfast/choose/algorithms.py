@@ -58,11 +58,11 @@ class Algorithm:
 
     @property
     def to_agree_on(self) -> int:
-        """A score from 0 to 2 for how much configuration this consistent-hashing algorithm needs to be identical
-        in all programs that use it.
+        """A score for how many settings clients must agree on, so that they all hash a key to the same node.
 
-        At 0, the node names must match. At 1, their order must match too. At 2, so must the maximum
-        number of nodes, ``capacity``.
+        - 0: only the node names.
+        - 1: the node names and their order.
+        - 2: the names, their order, and the maximum number of nodes, ``capacity``.
         """
         return 2 if self.capacity else int(ALGORITHMS[self.algorithm].ordered)
 
@@ -205,8 +205,8 @@ def shipped_ring_figures(nodes: int) -> tuple[int, dict[str, RingFigures]]:
             def figure(column: str, row: str = one.title) -> float | None:
                 return table.figure(row, column)
 
-            # "max / mean" is the busiest node's load relative to the average. The benchmark table leaves it empty if
-            # there were too few keys per node to measure it.
+            # Read the benchmark result for the busiest node's load, divided by the average load. `most` is empty if the
+            # benchmark had too few keys per node to measure that.
             most = table.numbers(one.title, "max / mean")
             found[one.key] = RingFigures(
                 figure("get_node, hot, ns") or 0.0, figure("batch, cold, ns") or 0.0, figure("bytes / node") or 0.0,

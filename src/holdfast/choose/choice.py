@@ -74,8 +74,9 @@ class Criterion(Generic[C]):
         return worse <= better or larger <= self.tolerance * smaller
 
     def format_figure(self, candidate: C) -> str:
-        """Format a measurement for display, such as the latency of the lock backend ``candidate``. Return "not
-        measured" if there is none.
+        """Return the value of this ranking criterion for ``candidate`` as text, or "not measured" if it is unknown.
+
+        For example, the criterion may be latency, and the candidate a Redis server.
         """
         figure = self.figure(candidate)
         return "not measured" if figure is None else self.shown(figure)

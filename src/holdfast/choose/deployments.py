@@ -100,10 +100,10 @@ class Deployment:
         return max(next(fits, self.shortest_ttl_s), self.shortest_ttl_s)
 
     def needs_death_detection(self, takeover_s: float) -> bool:
-        """Return whether waiting for a lease to expire is too slow for a user who needs a dead holder's lock freed
-        within ``takeover_s`` seconds.
+        """Return whether to turn on this lock server's option to detect crashed clients.
 
-        If so, the server should detect dead holders itself. Always return False for a server that cannot do that.
+        The user wants a crashed client's lock freed within ``takeover_s`` seconds. Return True if the option exists,
+        and even the shortest lease would take longer to expire.
         """
         return self.death_noticed_s is not None and takeover_s < self.claim_lasts_s(self.shortest_ttl_s)
 

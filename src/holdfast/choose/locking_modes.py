@@ -92,11 +92,10 @@ def choose_mode(
 
 
 def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
-    """Return the checks that decide whether a user can be advised to keep a lock for reuse, instead
-    of releasing it each time.
+    """Return filters that reject lock options, such as ``sticky=True``, that conflict with a user's
+    requirements, ``answers``.
 
-    ``answers`` are the user's requirements. For example, a user who wants fairness should not
-    reuse a lock while others wait.
+    Each filter takes one choice of options. It returns the reason for rejecting that choice, or None.
     """
 
     def recipe(one: ModeOnDeployment) -> str | None:
@@ -142,9 +141,9 @@ def rules(answers: LockAnswers) -> list[Rule[ModeOnDeployment]]:
 
 
 def criteria(answers: LockAnswers) -> list[Criterion[ModeOnDeployment]]:
-    """Return the measures for comparing ways to use a lock, such as releasing it each time or keeping it for reuse.
+    """Return the speed criteria for ranking lock options such as ``sticky=True``, most important first.
 
-    The most important measure for the user's requirements, ``answers``, comes first.
+    The criteria depend on ``answers``, the user's description of how the lock will be used.
     """
     again = Criterion[ModeOnDeployment]("time to take it again", lambda one: one.pair_s, duration, tolerance=SAME)
     turns = Criterion[ModeOnDeployment](

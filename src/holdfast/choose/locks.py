@@ -19,13 +19,13 @@ from .locking_modes import LockingMode, ModeOnDeployment, choose_mode, may_be_st
 
 
 class LockCandidate(NamedTuple):
-    """A lock server setup, such as a single Redis server, with the speed that a user can expect from it.
+    """A server setup that holdfast could recommend for a user's locks, such as a single Redis server.
 
-    The speeds are None if the setup was not benchmarked.
+    The fields estimate its speed and setup effort. The speed fields are None if it was not benchmarked.
     """
 
     deployment: Deployment
-    # The seconds to acquire and release a free lock, including the user's network latency.
+    # The estimated time to acquire and release an uncontended lock, in seconds. It includes network round trips.
     pair_s: float | None
     quickest_s: float | None
     """The best-case time to acquire and release a free lock, in seconds. It assumes that the process caches the lock
@@ -185,11 +185,11 @@ def criteria(answers: LockAnswers) -> list[Criterion[LockCandidate]]:
 
 
 def describe_setup(setup_steps: float) -> str:
-    """Describe what a user must set up to run a lock service, given the code ``setup_steps``.
+    """Turn a score for the effort of installing a lock service into a short label.
 
-    - 0 gives "nothing".
-    - 1 gives "a setting", meaning a change to an existing server.
-    - 2 gives "1 server", 3 gives "2 servers", and so on.
+    - 0 gives "nothing": there is nothing to install.
+    - 1 gives "a setting": an existing server must be reconfigured.
+    - Higher scores mean new servers: 2 gives "1 server", 3 gives "2 servers", and so on.
     """
     servers = int(setup_steps) - 1
     return ("nothing", "a setting")[int(setup_steps)] if servers < 1 else f"{servers} server{'s' * (servers > 1)}"

@@ -126,7 +126,8 @@ def _excess(placement: Placement, keys: Sequence[Key], *, sampled: bool) -> floa
     For example, 1.2 means that the busiest node has 20% more load than an ideal scheme would give it.
     """
     if sampled and isinstance(placement, HashRing):
-        # The keys are only made-up samples. A hash ring needs none: its arcs give each node's exact share.
+        # We have no real keys from the user, only generated ones. For a hash ring, it is more exact to compute how much
+        # of the ring each node owns than to count those keys.
         return _busiest(balance(placement))
     # Even an ideal hash function gives some nodes more keys than others, by chance. So compare the busiest node with
     # the busiest one under a random assignment of the same number of keys.
@@ -141,12 +142,13 @@ def _busiest(shares: Balance) -> float:
 
 
 def _changes(placement: Placement, keys: Sequence[Key]) -> tuple[float, float, float]:
-    """Measure the cost of removing a node from ``placement``, such as a hash ring, using the sample
-    ``keys``. Return three numbers:
+    """Measure the cost of removing a node from ``placement``, such as a hash ring, using the sample ``keys``.
+
+    Return three numbers:
 
     - The median time of a removal, in milliseconds.
-    - Keys moved per key on the removed node. The ideal is 1.
-    - The fraction of moved keys that were not on the removed node. The ideal is 0.
+    - How many keys moved, divided by how many the removed node had. The ideal is 1.
+    - The fraction of the moves that were needless, because the key's node was not removed. The ideal is 0.
     """
     if len(placement) < 2:
         return 0.0, 1.0, 0.0

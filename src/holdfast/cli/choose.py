@@ -115,10 +115,10 @@ def lock(given: Mapping[str, Any], measure: bool, engine: SecretUrl | None, as_j
 def _measured_locks(
     engine: SecretUrl | None, measured: MeasuredLocks, answers: LockAnswers
 ) -> tuple[MeasuredLocks, LockAnswers]:
-    """Benchmark locks on the server at the URL ``engine``, in order to advise the user on which lock server to use.
+    """Benchmark locks on the server at the URL ``engine``. Return updated copies of ``measured`` and ``answers``.
 
-    Return updated copies of the benchmark results, ``measured``, and of the user's questionnaire, ``answers``. If a URL
-    was given, the questionnaire now says that the user already runs such a server.
+    The results are added to ``measured``. ``answers`` describes the user's setup; unless ``engine`` is None, the server
+    is added to it as already running.
     """
     from ..choose.measure_locks import measure
 

@@ -56,10 +56,10 @@ def show_notes(notes: Iterable[str]) -> None:
 
 
 def code(best: Deployment, mode: LockingMode, advice: LockAdvice) -> str:
-    """Return a Python snippet that shows the user how to connect to the recommended lock server,
-    ``best``, and create a lock.
+    """Return example Python code that connects to the lock server ``best`` and creates a lock.
 
-    The lock's type and TTL come from ``advice``. ``mode`` adds further arguments, such as ``sticky=True``.
+    `holdfast choose lock` prints this code as its recommendation. ``advice`` gives the lock's type and TTL. ``mode``
+    gives extra options, such as ``sticky=True``.
     """
     url = best.url
     if best.servers and best.needs_death_detection(advice.answers.takeover_s):
@@ -97,13 +97,12 @@ def side_by_side(advice: LockAdvice) -> Any:
 
 
 def free_after(one: Deployment, ttl_s: float, takeover_s: float) -> str:
-    """Return how soon the lock service ``one`` frees the lock of a holder that has died, as a text such as ``≤ 15 s``.
+    """Return how long a crashed client's lock stays blocked on the lock server ``one``, as a text such as ``≤ 15 s``.
 
-    Normally this is when a lease of ``ttl_s`` seconds expires. If the service detects dead
-    holders, it is the detection time.
+    Normally the lock is blocked until its lease of ``ttl_s`` seconds expires. Some servers can detect the crash sooner.
 
-    Detection is always on for SQLite. Elsewhere it counts as on only if the user needs it to get locks freed
-    within ``takeover_s`` seconds.
+    SQLite always does. Others are assumed to do so only if every lease would exceed ``takeover_s``, the longest
+    delay that the user accepts.
     """
     if one.death_noticed_s is not None and (not one.servers or one.needs_death_detection(takeover_s)):
         return f"≤ {one.death_noticed_s:g} s"
@@ -111,10 +110,10 @@ def free_after(one: Deployment, ttl_s: float, takeover_s: float) -> str:
 
 
 def show_modes(mode: RankedChoice[ModeOnDeployment]) -> None:
-    """Print advice on how a program should acquire a lock that it uses often.
+    """Print a ranking of ways to acquire a lock repeatedly, such as queueing each time or
+    keeping the lock between uses.
 
-    The alternatives in ``mode``, such as queueing each time, are listed best first. A last line shows how
-    much slower polling would be.
+    ``mode`` is that ranking. A last line shows how much slower it would be to poll for the lock.
     """
     show_text("\nHow to take the lock:")
     for index, placed in enumerate(mode.ranked):
@@ -139,8 +138,9 @@ def show_modes(mode: RankedChoice[ModeOnDeployment]) -> None:
 
 
 def show_others(best: Deployment) -> None:
-    """Print benchmark results that compare holdfast's lock with other libraries' locks, on the kind of server given
-    by ``best``, such as Redis.
+    """Print benchmark results that compare holdfast's lock with other libraries' locks.
+
+    ``best`` selects the backend, such as Redis, whose results are shown.
     """
     table = shipped.table("locks", best.engine, BENCHMARK_TABLE_HEADING)
     figures: list[str] = []

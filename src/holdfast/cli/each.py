@@ -354,15 +354,15 @@ def delete_job(records: JobRecords, cmd: tuple[str, ...]) -> None:
 
 
 def read_input(source: IO[bytes] | None, null: bool) -> tuple[JobInput, float]:
-    """Start reading a batch job's items from the file ``source``, or from stdin if it is None. With ``null``, items
-    are separated by NUL bytes.
+    """Start reading a batch job's input lines from ``source``, or from stdin if it is None. With ``null``,
+    split the input at NUL bytes.
 
-    Return the items, and the default for ``--wait``: how many seconds to wait for other
-    workers to supply items instead.
+    Return ``(items, wait_s)``. A worker without input joins a job that another worker starts. ``wait_s`` is how many
+    seconds it waits for that job by default:
 
-    - 0 if this process has input of its own.
-    - Infinite if stdin is a terminal or closed.
+    - 0 if there is input.
     - `WAIT_S` if stdin is /dev/null.
+    - Infinite if stdin is a terminal or closed.
     """
     if source is not None:
         return start_reading(source, say, null=null), 0.0

@@ -37,13 +37,13 @@ Options = Mapping[str, Any]
 def engine_options(
     command: Callable[..., Any], *, only_looks: Callable[[Options], bool] = lambda options: False
 ) -> Callable[..., Any]:
-    """Decorate a click command so that it receives ``client``, a client for the lock server that the user selects with
-    ``--engine`` and ``--namespace``.
+    """Add the options ``--engine`` and ``--namespace`` to a click command, and pass it a ``client`` for the
+    lock server that they select.
 
-    The server's URL is printed first, except with ``--quiet``. The client is closed when the command returns. If the
-    user lists a key-value store's servers with ``--node``, no client is needed, and ``client`` is None.
+    The client is closed when the command returns. It is None if the user names the servers with ``--node`` instead.
 
-    ``only_looks(options)`` returns whether the command only reads. If so, a missing SQLite database is not created.
+    The callback ``only_looks`` says whether the command is read-only. A read-only command never
+    creates a SQLite database file.
     """
 
     @click.option("--engine", type=URL, help=ENGINE_HELP)
@@ -57,8 +57,8 @@ def engine_options(
         from ..sync import Client
 
         url = target_or_default(engine)
-        # Passing "machine" rejects in-memory backends. Their locks work only within one process, and a command's locks
-        # must be visible to other processes on the machine.
+        # Locks taken from the command line must work across processes, at least on this machine. So reject in-memory
+        # backends, whose locks work only within one process.
         found: Any = resolve(url, namespace, "machine")
         if not options.get("quiet"):
             name_engine(url, found.capabilities.scope)
@@ -71,11 +71,10 @@ def engine_options(
 
 
 def looking_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Decorate a read-only click command so that it receives a client for the lock server that the user selects with
-    ``--engine`` and ``--namespace``.
+    """Add the options ``--engine`` and ``--namespace``, which select a lock backend, to a read-only click command.
 
-    A missing SQLite database is not created. The exception is ``--probe``, which acquires a
-    test lock and so must write.
+    If the backend is a SQLite file that does not exist, the command does not create it. With ``--probe``, the command
+    takes a test lock, and so is not treated as read-only.
     """
     return engine_options(command, only_looks=lambda options: not options.get("probe"))
 

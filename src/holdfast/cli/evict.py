@@ -61,8 +61,8 @@ before the name, as in ``election:nightly``.
 def command(client: Client, name: str, kind: str, token: int | None, include_waiting: bool) -> None:
     chosen = find_claims(client, kind, name, token=token, include_waiting=include_waiting)
     if kind == "lock" and client.capabilities.weighted and not (token and chosen):
-        # `holdfast run` uses two locks per name, like a read-write lock. Readers hold the "shared" one, and a writer
-        # must wait for them even after it got its own lock. So evict the readers first.
+        # The name may also have a "shared" lock, which commands started with `holdfast run --shared` or `--holders`
+        # hold. Its holders block everyone else, so choose them for eviction first.
         sharing = find_claims(client, "shared", name, token=token, include_waiting=include_waiting)
         chosen = sharing + chosen if include_waiting else sharing or chosen
     if not chosen:

@@ -106,9 +106,10 @@ class StatusTables:
         yield from _more(rest, "member")
 
     def partitions(self, sets: Sequence[PartitionsStatus]) -> Iterator[RenderableType]:
-        """Yield a table for each task in ``sets`` that worker processes have divided among themselves.
+        """Yield a status table for each group of workers in ``sets``.
 
-        Each row shows how many parts (partitions) of the task one worker owns, and how many it should own.
+        The workers of a group divide numbered partitions among themselves. Each row shows how many partitions a worker
+        owns now, and how many are assigned to it.
         """
         for one in sets:
             yield Text(printable(one.name) + ": " + state_of(one))
@@ -247,8 +248,9 @@ def state(portion: MemberPartitions) -> str:
 
 
 def state_of(one: PartitionsStatus) -> str:
-    """Summarize how many parts (partitions) of a task are owned by a worker, in a line such as
-    ``62 of 64 owned, 2 without an owner``.
+    """Return a status line that says how many partitions (shards of a workload) have an owner.
+
+    An example is ``62 of 64 owned, 2 without an owner``.
     """
     owned = sum(1 for place in one.places if place.owner)
     parts = [f"all of {one.count:,} owned" if owned == one.count else f"{owned:,} of {one.count:,} owned"]
@@ -278,8 +280,9 @@ def _unsettled(one: PartitionsStatus) -> Iterator[str]:
 
 
 def _places(places: Sequence[PartitionStatus]) -> Table:
-    """Return a table with a row for each part (partition) of a task that workers share. A row names the current owner,
-    and the next one if the part is due to move.
+    """Build a table for the terminal that shows which process owns each partition (shard of a workload).
+
+    If a partition is being reassigned, its row also shows the new owner.
     """
     has_loads = any(place.load is not None for place in places)
     table = plain_table("partition", "who", "should own", "token", *(["load"] if has_loads else []))
@@ -319,8 +322,9 @@ def waits(lock: Snapshot) -> str:
 
 
 def story(failover: Failover) -> Iterator[str]:
-    """Yield lines that tell how one process took over from another in ``failover``: the reason, and a timeline of
-    events such as "resigned".
+    """Yield the lines of a report on one failover, such as a change of leader.
+
+    The report gives the reason, a timeline of events, and the total duration.
     """
     change = failover.change
     yield f"{printable(failover.address)}: {printable(change.what)}"

@@ -96,11 +96,11 @@ class Verb(click.Command):
         return rest, {option: values[str(number)] for number, option in enumerate(options) if str(number) in values}
 
     def _unmarked_cmd(self, ctx: click.Context, args: Sequence[str]) -> list[str]:
-        """Return the user's command from ``args``, so that it can be checked for options meant for holdfast. For
-        ``NAME ./backup -v``, return ``["./backup", "-v"]``.
+        """Return the part of the command line ``args`` that is a program to run, if the user
+        left out the ``--`` before it.
 
-        Return an empty list if there is nothing to check: ``--`` sets the command apart, or this
-        subcommand runs no command.
+        For example, ``holdfast run mylock ./backup -v`` gives ``["./backup", "-v"]``. With ``--``, or if this
+        subcommand runs no program, return an empty list.
         """
         arguments = [param for param in self.params if isinstance(param, click.Argument)]
         if not arguments or arguments[-1].type is not CMD:

@@ -86,8 +86,9 @@ def show(follower: StatusFollower) -> None:
                 while control.exit_code is None and not control.is_suspended:
                     if control.is_resized:
                         control.is_resized = False
-                        # Redraw at once, without fetching the status. The status may have changed at the same moment as
-                        # the window size, so post CHANGED to make the next iteration fetch it.
+                        # The window was resized, so redraw at once with the old data. A notification of new
+                        # data may have been consumed along with the resize. Post another, so that the next
+                        # iteration fetches the data.
                         follower.mailbox.post(Signal(CHANGED))
                     else:
                         events.extend(drive(follower.look()))

@@ -81,8 +81,8 @@ class StatusCollector:
         self.follower = StatusFollower(session, see=self._gather)
         self._session, self._runtime, self._engine = session, session.runtime, session.engine
         self._publish, self._probe = publish, probe
-        # Maps a name such as "lock:invoice" or "election:nightly" to its description, for everything that
-        # exists on the lock server.
+        # All locks, elections and groups that exist on the server. The keys look like
+        # "lock:invoice" or "election:nightly".
         self._turnstiles: dict[str, Turnstile] = {}
         self._parts: dict[str, Snapshot] = {}
         self._seen_at: dict[str, float] = {}
@@ -173,12 +173,12 @@ class StatusCollector:
             self._publish_fleet(self.follower.view)
 
     async def _gather(self, lengths: LeaseLengths, patience_s: float) -> Overview:
-        """Fetch and return who leads each election, who is in each group of processes, and who
-        owns each part of their work.
+        """Fetch the status of all leader elections, process groups and partitioned workloads, for
+        display in the web console.
 
-        After the first call, only parts that are changing owner are fetched again.
+        After the first call, a partition is fetched again only while it is changing owner.
 
-        ``lengths`` keeps estimates of the leases' TTLs, for spotting overdue renewals. ``patience_s`` is the
+        ``lengths`` remembers each lease's estimated TTL from call to call. ``patience_s`` is the
         request timeout in seconds.
         """
         began = self._runtime.now()
@@ -202,10 +202,10 @@ class StatusCollector:
         return replace(view, locks=(), announcing=announcing, read_at=self._runtime.now())
 
     def _moving(self, sets: Iterable[PartitionsStatus]) -> list[Turnstile]:
-        """Return the locks to poll in order to follow work that is moving between workers.
+        """Return the locks of the partitions (shards of a workload) in ``sets`` that are unowned or changing owner.
 
-        Each task in ``sets`` is split into parts, and a worker owns a part by holding its lock. Return at most `BATCH`
-        locks, least recently polled first.
+        The web console polls these locks to display the new owners promptly. At most `BATCH` are returned,
+        least recently polled first.
         """
         moving = [partition_turnstile(one.name, number) for one in sets for number in unsettled(one)]
         return heapq.nsmallest(BATCH, moving, key=lambda one: self._seen_at.get(one.address, 0.0))
@@ -238,8 +238,7 @@ class StatusCollector:
             await self._session.release(claim_state)
         return self._runtime.now() - began
 
-    # The following methods poll who holds each lock. That includes the internal locks by which workers
-    # own their parts of a task.
+    # The following methods poll the server for its locks and their holders.
 
     async def _list(self) -> None:
         """Refresh the web console's list of the locks, elections and groups that exist on the backend.
@@ -303,9 +302,9 @@ class StatusCollector:
             self._rest_at = self._runtime.now() + cost_s / BUSY_SHARE
 
     async def _read(self, turnstiles: Sequence[Turnstile], give_up_at: float | None = None) -> None:
-        """Read who holds and who waits for each lock in ``turnstiles``, and send the results to the connected browsers.
+        """Fetch the holders and waiters of the locks in ``turnstiles``, and update the web console's page with them.
 
-        The results for holdfast's internal "partition" locks are only cached; `_gather` reports on them later.
+        Locks that holdfast uses internally for partitions are cached, but not shown in the page's list of locks.
 
         Raises `Unavailable` if the server has not answered by the time ``give_up_at``.
         """
@@ -335,31 +334,30 @@ class StatusCollector:
                 known.pop(address, None)
 
     def _add_cost(self, kind: str, count: int, began: float) -> float:
-        """Estimate how many seconds of server time a finished batch of requests has cost, so
-        that polling can be throttled.
+        """Record how long ``count`` status requests took, and return an estimate of how many seconds
+        they kept the server busy.
 
-        The batch had ``count`` requests, and was sent at the time ``began``. Its duration is saved for later estimates
-        of the same ``kind`` of request, such as "list".
+        The web console uses this to throttle its polling. ``began`` is when the requests were sent. ``kind`` is
+        their type, such as "list".
         """
         now = self._runtime.now()
         took_s = self._took_s.setdefault(kind, deque(maxlen=REMEMBERED))
         took_s.append((now - began) / max(1, count))
-        # Estimate the server time from the fastest recent request, since slower ones include delays on our side. Until
-        # there are enough timings, assume at most `USUAL_S` per request.
+        # Estimate the server's work per request from the fastest recent request. Slower ones include delays on our
+        # side. While there are few samples, cap the estimate at `USUAL_S`.
         cost_s = min(*took_s, USUAL_S if len(took_s) < ENOUGH else NEVER_S) * count
         if self._complete:
-            # Keep our polling within the fraction `SHARE` of the server's time. The more server time these requests
-            # took, the longer the next background poll must wait.
+            # Postpone the next status poll in proportion to the cost of this one. For example, if `SHARE` is 0.01, then
+            # 1 ms of work for the server means a pause of 100 ms.
             self._rest_at = max(self._rest_at, began) + cost_s / SHARE
         return cost_s
 
 
 def turnstile_at(address: str) -> Turnstile:
-    """Parse a lock's ``address``, such as ``lock:invoice``, into the description of that lock
-    that server requests need.
+    """Parse an address such as ``lock:invoice`` into a `Turnstile`, the object that identifies a lock.
 
-    Use the result only to read the lock's status. It always says that the lock allows one holder, because the address
-    does not give the real number.
+    Use the result only to read the lock's status. Its limit on holders is always 1, because the address does
+    not contain the real limit.
     """
     kind, _, name = address.partition(":")
     return Turnstile(kind, name, 1)

@@ -92,15 +92,18 @@ async def put(
     changes: Sequence[Change],
     give_up_at: float = NEVER_S,
 ) -> tuple[bool, ...]:
-    """Atomically update a record on the server, through the write handle ``opening``.
+    """Write atomically to a record on the server. A record holds a byte string and a dict.
 
-    ``value`` replaces the record's main value, unless it is None. ``changes`` set or delete its key-value entries.
+    ``opening`` is the record's handle, from `open_cell`. ``value``, unless None, replaces the byte string. ``changes``
+    set or delete keys of the dict. Retries stop at the time ``give_up_at``.
+
     Return one bool per change: True if it had an effect.
 
-    Raises `StaleToken` if another client has taken over write access.
+    Raises:
 
-    Retries stop at the time ``give_up_at``. The error is then `Unavailable` if the write certainly did not happen, and
-    `OutcomeUnknown` if it may have. To keep writes in order, the next call resends such an uncertain write first.
+    - `StaleToken` if another writer has taken over.
+    - `Unavailable` if the server could not be reached and nothing was written.
+    - `OutcomeUnknown` if the write may have happened. The next call resends it first, to keep writes in order.
     """
     for data in (value, *(change.value for change in changes)):
         if data is not None and not isinstance(data, bytes):  # pyright: ignore[reportUnnecessaryIsInstance]
@@ -125,10 +128,11 @@ async def _settle(
     value: bytes | None,
     give_up_at: float = NEVER_S,
 ) -> CellReply:
-    """Send the write ``request`` to the server, and return the reply. On success, cache the written ``value`` and its
-    version in ``opening``, the writer's handle.
+    """Send ``request``, which writes ``value`` to a record on the server, and return the reply. Retry
+    until the time ``give_up_at``.
 
-    Retries stop at the time ``give_up_at``. Raises `StaleToken` if the server refuses the write.
+    ``opening`` holds the client's cached copy of the record, and is updated on success. Raises `StaleToken` if
+    the server refuses the write.
     """
     # Remember this write as pending. If no reply arrives, its outcome is unknown, and it must be
     # resent before the next write.
@@ -171,11 +175,10 @@ async def read(
 
 
 async def read_own(session: Session, opening: CellOpening, keys: Sequence[str] | None) -> CellSnapshot:
-    """Read the key-value entries of a record that this client is writing to. ``keys`` selects the
-    entries, and None selects all.
+    """Read the given ``keys`` of a dict that is stored on the server, or all keys if ``keys`` is None.
 
-    ``opening`` is the client's handle for the record. Raises `StaleToken` if another writer has taken over the record
-    since the handle was created.
+    ``opening`` is the handle that this client got when it opened the dict for writing. Raises `StaleToken` if another
+    writer has opened it since.
     """
     if opening.pending is not None:
         await _settle(session, opening, *opening.pending)

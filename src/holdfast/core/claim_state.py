@@ -35,10 +35,10 @@ UnderWay = Literal["", "renewal", "release"]
 
 
 class ClaimObserver(Protocol):
-    """Callbacks for events on a lease that this client holds.
+    """Callbacks for events on a lock that this client holds.
 
-    `on_wanted` reports that others are waiting for the lock, and `on_ended` that the lease is over. `may_release`
-    decides whether a lock that was kept for reuse can now be given to others.
+    `on_wanted` is called when other clients wait for the lock, and `on_ended` when its lease ends. `may_release` is
+    called to approve an automatic release of the lock.
     """
 
     # Any thread may call the methods below.
@@ -47,10 +47,10 @@ class ClaimObserver(Protocol):
         """Handle the notification that another client is waiting for the lock that this client holds."""
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Return whether the lock that ``claim_state`` tracks may now be released in the background, for
-        the sake of waiting clients.
+        """Return whether the client may now release this lock automatically. ``claim_state`` is the lock's lease.
 
-        For example, return True if the client is only keeping the lock for later reuse, and no thread is using it.
+        A client can go on holding a lock after use, so that the next acquisition is faster. Return False while a thread
+        or task is still using the lock.
         """
         ...
 

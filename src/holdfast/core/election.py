@@ -166,10 +166,10 @@ class Candidacy:
             ) from None
 
     def note(self, step: str, state: str, at: float) -> None:
-        """Remember what the elected leader is doing. The next `update` stores it on the server, for others to see.
+        """Record a progress report from an election's leader. Nothing is sent to the server yet.
 
-        ``step`` is something that it finished at the time ``at``, such as "loaded the cache". ``state`` is its current
-        activity, such as "warming up". Empty texts are ignored.
+        ``step`` is added to the leader's history with the timestamp ``at``, for example "loaded the cache". ``state``
+        replaces its current status, for example "warming up". Empty strings are ignored.
         """
         # This method may be called from any thread.
         if step and len(self._steps) < changes.KEPT:
@@ -185,12 +185,10 @@ class Candidacy:
         return self._record.with_steps(self._steps)._replace(**fields).dump()
 
     async def update(self, session: Session, claim_state: ClaimState, payload: bytes | None) -> None:
-        """Store the elected leader's current status on the server, for other processes to read.
+        """Publish the status of an election's leader on the server. Do not call this method concurrently.
 
-        ``payload`` replaces the application's data in that status, unless it is None.
-
-        Raises `LeaseLost` or `StaleToken` if the leader has lost its lease, ``claim_state``. Do not
-        call this method concurrently.
+        ``payload`` is custom data to publish with it; None keeps the previous data. ``claim_state`` is the leader's
+        lease. Raises `LeaseLost` or `StaleToken` if that lease was lost.
         """
         if payload is None:
             payload = self.payload
@@ -283,13 +281,14 @@ class LeadershipBase(LeaseBase):
         return self._term.predecessor
 
     def note(self, step: str = "", *, state: str = "") -> None:
-        """Record what this leader is doing, for example ``note("loaded the cache", state="running")``.
+        """Report this leader's progress, for example ``note("loaded the cache", state="running")``.
 
-        The first argument is a finished step. The first 20 steps appear in `Election.history`. The second argument is
-        the current activity, which other processes see as `Leader.state`. Empty texts are ignored.
+        Other processes see the report after your next call of `update` or `resign`.
 
-        Nothing is sent until you call `update` or `resign`. Raises `Misuse` for
-        ``state="resigned"``, which is reserved.
+        Here, "loaded the cache" is added to `Election.history`, which keeps a leader's first 20 steps. "running"
+        becomes the value of `Leader.state`. You can leave out either string.
+
+        Raises `Misuse` for ``state="resigned"``, which is reserved.
         """
         if state == RESIGNED:
             raise Misuse(

@@ -162,9 +162,10 @@ class EngineClient:
     # The following methods handle the notifications that the engine sends about locks.
 
     async def listen(self, give_up_at: float = NEVER_S) -> bool:
-        """Subscribe to the server's notifications about this client's locks, and return whether that is new.
+        """Subscribe to the server's notifications about this client's locks.
 
-        If it is, earlier notifications were missed, so the caller must ask the server for the current state.
+        Return True if the client was not subscribed before. The caller may then have missed notifications, and must ask
+        the server for the current state.
 
         Raises `Unavailable` if the server cannot be reached.
         """
@@ -236,8 +237,8 @@ class EngineClient:
             if not claim_state.admitted and claim_state.deadline < NEVER_S:
                 claim_state.check_at = now
             elif claim_state.observer is not None:
-                # This lock should react when other clients wait for it, and that notification may have been lost. Renew
-                # the lease now, because the server's reply says whether anyone is waiting.
+                # We may have missed a notification that another client is waiting for a lock that we hold. Renew the
+                # lock's lease now, because the server's reply also says whether anyone is waiting.
                 claim_state.due = min(claim_state.due, now)
             else:
                 continue

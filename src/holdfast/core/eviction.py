@@ -12,8 +12,8 @@ async def remove_claim(session: Session, turnstile: Turnstile, claim_id: str) ->
 
     Raises `Unavailable` if the server does not answer.
     """
-    # Delete the client's queue entry, then store a tombstone so that a delayed request cannot bring it back. Do not
-    # merge the two requests. The tombstone would then look like the client's own release, and the client would not
-    # learn on releasing that it had lost the lock.
+    # Evict the client with two requests. The first removes it from the lock. The second stores a tombstone, which stops
+    # a delayed request from adding it back. A single request that does both looks like a normal release, so the evicted
+    # client's `release()` would not report the lost lock.
     for tombstone in (False, True):
         await session.call(session.engine.leave(turnstile, claim_id, tombstone))

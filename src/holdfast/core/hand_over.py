@@ -160,9 +160,9 @@ class _Asking:
         self._requests = requests_turnstile(session.engine.capabilities, rules.turnstile)
         self._to = to
         self._stay_out_s = stay_out_s
-        self._former: Leader | None = None  # who led the election when we began to ask for a new leader
-        # The ids of candidates that we saw waiting behind the election's old leader. They help to tell that leader from
-        # other candidates in the same process.
+        self._former: Leader | None = None  # the election's original leader, which is to be replaced
+        # The ids of the other candidates that were waiting in the election while its original
+        # leader was still in office.
         self._rivals: set[str] = set()
         self._asked = ""  # the id of the election leader that we last asked to resign
         self._request: ClaimState | None = None
@@ -213,12 +213,12 @@ class _Asking:
         return not self._is_former(leader) if self._to is None else is_named(self._to, leader.owner)
 
     def _is_former(self, leader: Leader) -> bool:
-        """Return whether ``leader`` is the same candidate that led the election when we began to ask for a new leader.
+        """Return whether ``leader`` is the election's original leader, the one that is to be replaced.
 
-        A candidate that resigns and is elected again gets a new id, but still counts as the same candidate.
+        It is still recognized if it has resigned and been re-elected under a new id.
         """
-        # `owner` names a process, and one process can run several candidates in an election. So also rule out
-        # `_rivals`, the candidates that we saw waiting behind the old leader.
+        # Comparing processes (`owner`) is not enough, because one process can run several candidates in an election.
+        # The ids in `_rivals` are known to belong to other candidates than the former leader.
         return self._former is not None and leader.owner == self._former.owner and leader.id not in self._rivals
 
     def _can_follow(self, seen: _QueueState) -> bool:
@@ -234,16 +234,16 @@ class _Asking:
             # The election's winner has not yet recorded on the server that it has started to lead. We get no
             # notification when it does, so poll again soon.
             end_s = min(end_s, NEW_LEADER_POLL_S)
-        # Our request for the election's leader to resign can expire during a server outage. Treat an expired request as
-        # never sent, so that it is sent again.
+        # We ask an election's leader to resign by storing a request with a TTL on the server. If the request has
+        # expired, for example during an outage, we must ask again.
         asked = "" if self._request is None or self._request.ended else self._asked
         return _QueueState(leader, began, {claim.id: claim.owner for claim in waiting}, asked), end_s
 
     async def _ask(self, leader: Leader) -> None:
         await self.withdraw()
         session = self._session
-        # Only the leader that we set out to replace has to wait `stay_out_s` seconds before it campaigns again. Any
-        # later leader that we ask to resign may campaign again at once.
+        # A leader that resigns can be barred from re-election for `stay_out_s` seconds. Apply that only to the
+        # election's original leader, and not to its successors.
         stay_out_s = self._stay_out_s if self._is_former(leader) else 0.0
         payload = StoredRequest(session.owner, leader.id, self._to, stay_out_s).dump()
         self._request = group.new_member(session, self._requests, payload, None)

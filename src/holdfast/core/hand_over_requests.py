@@ -37,7 +37,7 @@ class StoredRequest(NamedTuple):
 
 
 def requests_turnstile(engine: Capabilities, elected: Turnstile) -> Turnstile:
-    """Return the identifier of the server-side queue through which processes ask an election's leader to resign.
+    """Return the identifier of the queue that holds "please resign" requests for an election's leader.
 
     ``elected`` identifies the election. Raises `Unsupported` if the backend ``engine`` does not support such requests.
     """
@@ -63,10 +63,10 @@ async def read_requests(session: Session, elected: Turnstile, give_up_at: float 
 
 
 async def is_another_named(session: Session, elected: Turnstile, give_up_at: float) -> bool:
-    """Return whether this process must let another waiting candidate lead an election.
+    """Return whether another waiting candidate has been chosen as the next leader of the election ``elected``.
 
-    ``elected`` identifies the election. Any process can choose the next leader by calling ``hand_over(to=...)``. If
-    several do, the oldest choice wins. Otherwise two chosen candidates could keep giving way to each other.
+    Any process can choose one by calling ``hand_over(to=...)``. If several candidates were chosen, only the first
+    counts, so that they do not step aside for each other forever.
     """
     if not session.engine.capabilities.groups:
         return False

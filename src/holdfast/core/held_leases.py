@@ -31,8 +31,8 @@ class Acquisition:
     def __init__(self, lease: Any, block: object) -> None:
         # `lease` is set to None if the application releases the lock before its ``with`` block exits.
         self.lease = lease
-        # `block` identifies the ``with`` block that acquired the lock: for ``with my_lock:``, it is `my_lock`.
-        # It is None after a plain `acquire()`.
+        # If the lock was acquired by `with my_lock:`, then `block` is the object `my_lock`. If it was acquired by
+        # `acquire()`, then `block` is None.
         self.block = block
 
 
@@ -49,9 +49,9 @@ class UnscopedAcquisition(Acquisition):
         self.claim_state = lease._claim_state
 
     def post(self, signal: Signal) -> None:
-        """Stop listing this lock as held by its thread or task if the lock's lease has ended.
+        """Handle the notification ``signal`` about a lock's lease.
 
-        The client calls this method to deliver each notification about the lease.
+        If the lease has ended, record that the thread or task that acquired the lock no longer holds it.
         """
         if self.claim_state.ended:
             self.holder.forget(self)
@@ -69,12 +69,12 @@ class LeaseHolder:
         # lost, the value is the lost lease.
         self.ended: dict[str, Any] = {}
         self.is_gone = False
-        # If the lock holder is an asyncio task, this is a weak reference to its task-local storage. It is used to find
-        # out whether the task has finished. For a thread, it stays None.
+        # For an asyncio task, this is a weak reference to its task-local storage. That object has a method
+        # `has_ended()`, which says whether the task has finished. For a thread, this stays None.
         self.local_values: weakref.ref[Any] | None = None
         self._mutex = mutex  # needed because other threads also update this holder's list of locks
-        # `everyone` is a registry, shared by the whole client, of the threads and tasks that hold locks. One that ends
-        # without releasing its locks stays in the registry.
+        # Add this thread or task to `everyone`, the set of all lock holders in this client. If it exits without
+        # releasing its locks, other threads can still find them there.
         self._everyone = everyone
         everyone.add(self)
 
@@ -88,10 +88,10 @@ class LeaseHolder:
         return local_values is None or bool(local_values.has_ended())
 
     def move(self, mutex: AbstractContextManager[object], everyone: set[LeaseHolder]) -> None:
-        """Move this list of held locks from a parent process to its forked child. Call this method in the child.
+        """Adopt this record of a thread's locks in a forked child process.
 
-        The child needs the list to exit ``with`` blocks that the parent entered. ``mutex`` is the child's mutex, and
-        ``everyone`` is the child's registry of lock holders.
+        The fork may have happened inside ``with lock:``, and the child needs the record to exit that block. The
+        arguments replace the parent's mutex and the parent's set of such records.
         """
         # The thread or task that holds these locks runs only in the parent process, so mark it
         # as gone in the forked child.
@@ -113,8 +113,8 @@ class LeaseHolder:
             if type(claim_state) is ClaimState:
                 claim_state.observer = AbandonedLeaseWatch()
             elif claim_state is not None:
-                # A thread or task has ended without releasing a lock that has `sticky=True`. Later acquisitions reuse
-                # such a lock's lease, so mark only this acquisition as abandoned.
+                # The lock has `sticky=True`, so successive acquisitions share one lease. Here, `claim_state` stands for
+                # just the acquisition that was never released. Watch only that one, and leave the shared lease alone.
                 claim_state.abandoned_watch = AbandonedLeaseWatch()
 
     def add(self, key: str, new: Acquisition) -> None:
@@ -138,13 +138,13 @@ class LeaseHolder:
         return None
 
     def take_out(self, key: str, block: object) -> tuple[Any, bool]:
-        """Remove the lock ``key`` from the list of locks that this thread or task holds. Nothing is sent to the server.
+        """Record that this thread or task is releasing the lock ``key`` once. Nothing is sent to the server.
 
-        When ``with some_lock:`` exits, pass ``some_lock`` as ``block`` to remove that statement's entry. Pass None to
-        remove the latest entry. Raises KeyError if there is none.
+        ``block`` is ``x`` at the end of ``with x:``, and None for a call of ``release()``. Raises
+        KeyError if the lock is not held.
 
-        Return ``(lease, must_release)``. ``must_release`` is False if the lease needs no release, for example because a
-        reentrant lock is still held.
+        Return ``(lease, must_release)``. The flag is False if, for example, an outer block
+        still holds a reentrant lock.
         """
         with self._mutex:
             if block is None and key not in self.held:
@@ -152,8 +152,8 @@ class LeaseHolder:
                 return lost, lost is not None
             found = self.top(key, block)
             if found is not None and found.lease is None:
-                # The lock was already released inside the ``with`` block that is now exiting. If the block acquired it
-                # again afterwards, release that new acquisition instead.
+                # The application called `release()` inside its `with` block, so the block's own lease is gone. If it
+                # then called `acquire()` again, release the lease from that call.
                 self._remove(key, found)
                 found = next((one for one in reversed(self.held.get(key, ())) if one.block is None), None)
             if found is None:
@@ -187,10 +187,9 @@ class LeaseHolder:
 class AbandonedLeaseWatch:
     """An observer that logs a warning when other clients wait for an abandoned lock.
 
-    A lock is abandoned if the thread or task that holds it has ended without releasing it.
+    A lock is abandoned if the thread or task that holds it has ended without releasing it. The warning comes once
+    the other clients have waited for the length of the lock's TTL.
     """
-
-    # The warning is logged once the other clients have waited for one full lease length (`ttl_s` seconds).
 
     __slots__ = ("_wanted_at",)
 
@@ -210,15 +209,14 @@ class AbandonedLeaseWatch:
             )
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Return False, to tell the client not to release a lock automatically after its
-        holder's thread or task has ended.
+        """Always return False: the client must never release an abandoned lock automatically.
 
-        The holder may have passed the lease to another thread, which still relies on it.
+        The thread that acquired the lock has exited, but it may have passed the lease to another thread.
         """
         return False
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Ignore the end of the lock's lease. This class only logs warnings, so it has nothing to clean up."""
+        """Do nothing. This callback runs when a lock's lease ends, and there is nothing to clean up."""
 
 
 class OwnerLifetime:
@@ -299,32 +297,32 @@ class HeldLeases:
             return
         if own.ended:
             own.ended.pop(key, None)
-        # Record a plain `Acquisition`, which stays on the list of held locks even if its lease ends. A `with` block
-        # still needs that entry when it exits. A lease without a `_claim_state` cannot report its end anyway.
         if block is not None or not hasattr(lease, "_claim_state"):
+            # Keep this record even if the lease ends early, because a `with` block looks it up when it exits.
             own.add(key, Acquisition(lease, block))
             return
+        # The lock was taken with `acquire()`. Subscribe to the end of its lease, so that this record is removed then.
         new = UnscopedAcquisition(own, key, lease)
         own.add(key, new)
         new.claim_state.end_mailboxes.append(new)
         if new.claim_state.ended:
-            # The lease may have ended too early for the listener that we just added to hear of it. So take the lock off
-            # the list of held locks ourselves.
+            # If the lease ended before we subscribed just above, no notification will come. So record now that
+            # the lock is no longer held.
             own.forget(new)
 
     def pop(self, key: str, block: object = None) -> tuple[Any, bool]:
-        """Remove the lock ``key`` from the list of locks that the current thread or task holds.
+        """Record that the current thread or task is releasing the lock ``key`` once. Nothing is sent to the server.
 
-        When ``with some_lock:`` exits, pass ``block=some_lock`` to remove that statement's entry. By default, the
-        latest entry is removed. Raises KeyError if there is none.
+        ``block`` is ``x`` at the end of ``with x:``, and None for a call of ``release()``. Raises
+        KeyError if the lock is not held.
 
-        The lock is not released here. Return its lease, and a flag that tells the caller whether to release it.
+        Return the lock's lease, and whether the caller must now release it on the server.
         """
         own = self._own()
         held = own.held.get(key)
         if held is not None and len(held) == 1 and held[0].block is block is not None and held[0].lease is not None:
-            # Fast path: a ``with`` block is exiting, and holds the only acquisition of this lock. No mutex is needed,
-            # because other threads leave `own.held[key]` alone in that case.
+            # Fast path: the caller acquired this lock just once, in the `with` block that is now exiting. Other threads
+            # do not modify such an entry, so no mutex is needed.
             del own.held[key]
             return held[0].lease, True
         if block is None:
@@ -339,10 +337,10 @@ class HeldLeases:
         return own.take_out(key, block)
 
     def to_inherit(self) -> list[LeaseHolder]:
-        """Return the lists of held locks that a forked child needs in order to exit ``with``
-        blocks that its parent entered.
+        """Return the lock bookkeeping to pass on to a forked child process.
 
-        These are the current thread's list, and any lists that this process inherited from its own parent.
+        The child needs it if the fork happens inside ``with lock:``. It covers the current thread's locks, and those
+        that this process inherited from its own parent.
         """
         return [self._own(), *self._inherited]
 
@@ -350,8 +348,7 @@ class HeldLeases:
         """After a fork, record which locks the parent holds, so that the child can exit ``with``
         blocks that the parent entered.
         """
-        # The child only takes over the bookkeeping of which thread or task holds which lock. The locks themselves still
-        # belong to the parent process.
+        # A forked child inherits only the records of which locks are held. The parent process still owns the locks.
         self._inherited = holders
         for holder in holders:
             holder.move(self._mutex, self._everyone)

@@ -69,11 +69,10 @@ async def take(session: Session, rules: RateLimitRules) -> bool:
 
 
 async def _keep(session: Session, permit: ClaimState) -> bool:
-    """Count one call against a rate limit, by leaving the semaphore permit ``permit`` taken until it
-    expires one period from now.
+    """Use up one ``permit`` of a rate limiter, by letting it expire instead of releasing it.
 
-    Return False if the permit has already expired. That happens if this process or the server stalled
-    for longer than the period.
+    For a limit of 100 calls per minute, the permit stays taken for one more minute. Return False if it has already
+    expired, because this process or the server stalled.
     """
     try:
         await leases.detach(session, permit)

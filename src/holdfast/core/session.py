@@ -48,9 +48,8 @@ class Session(EngineClient):
         # a connection or session report a lost lock only that way.
         self._listens_first = engine.capabilities.ttl_s is not None or engine.capabilities.tied
         self._numbers = itertools.count(1)
-        # A function that returns whether the current thread is the one that reads the server's replies.
-        # That thread must never wait for a reply, or it would deadlock. This matters when garbage
-        # collection makes it release a lease.
+        # A function that returns whether the current thread is the one that reads the server's replies. That thread
+        # would deadlock if it waited for a reply, for example in a finalizer that releases a lock.
         self._receives_replies: Callable[[], bool] = getattr(runtime.link, "receives_replies", bool)
 
     def new_claim_state(
@@ -184,8 +183,8 @@ class Session(EngineClient):
             claim_state.claim = claim_state.claim._replace(id=self.new_id())
             return await self.enter(claim_state, nowait, give_up_at)
         if not claim_state.unknown:
-            # The server refused the lock, and no earlier attempt can still be in flight. So there is nothing to release
-            # later. Record that by marking the request as never sent.
+            # The server refused the lock, and no earlier attempt is still in flight. Clear `first_sent`, so that
+            # cleanup does not send a needless release.
             claim_state.first_sent = None
         return status
 

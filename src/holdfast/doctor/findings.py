@@ -71,10 +71,10 @@ def fine(check: str, what: str) -> Finding:
 
 
 def of_nodes(nodes: Iterable[NodeFacts], *checks: Callable[[NodeFacts], Finding | None]) -> list[Finding]:
-    """Run configuration checks on every server in ``nodes``, and return what they find.
+    """Run the given configuration checks on every reachable server in ``nodes``, and return the problems found.
 
-    Each function in ``*checks`` takes one server, and returns a finding or None. Unreachable servers are skipped.
-    Identical findings are merged into one that lists all affected servers.
+    Each check is a function that takes one server, and returns a `Finding` or None. A problem that several servers
+    share is returned once, and lists them all.
     """
     readable = [node for node in nodes if node.says or node.unread]
     found: dict[Finding, list[str]] = {}
@@ -105,10 +105,10 @@ def number(node: NodeFacts, name: str, default: float = 0.0) -> float:
 
 
 def unreachable(facts: EngineFacts, *, enough: int = 1) -> list[Finding]:
-    """Return a list with one finding about the unreachable servers, or an empty list if all servers replied.
+    """Check that all servers replied. Return an empty list if they did, or else a list with one warning
+    about the unreachable ones.
 
-    The finding is rated "unsafe" if too few servers replied for locks to work, meaning fewer than ``enough``. Otherwise
-    it gets the milder rating "risky".
+    Locks need ``enough`` servers to work. The warning's severity is "unsafe" if fewer replied, and otherwise "risky".
     """
     away = [node for node in facts.nodes if node.trouble]
     if not away:

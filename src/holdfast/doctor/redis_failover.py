@@ -70,9 +70,7 @@ def replicas(facts: EngineFacts, node: NodeFacts) -> Finding | None:
 
 
 def unread_replicas(node: NodeFacts) -> Finding | None:
-    """Report a Redis replica whose settings could not be read. Return a description of the problem, or None if the
-    settings of ``node`` were read.
-    """
+    """Return a warning if the settings of the Redis replica ``node`` could not be read. Otherwise return None."""
     if "settings" not in node.unread:
         return None
     return unknown(

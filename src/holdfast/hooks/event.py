@@ -33,12 +33,15 @@ class Event(NamedTuple):
     """An event in the lifecycle of a lease, as passed to hooks. A lifecycle runs from the first attempt to
     acquire the lease until its end.
 
+    A lease is usually on a lock. Membership of a group and ownership of a partition are leases
+    too, with the same events.
+
     The values of ``kind``::
 
         waiting      another client holds the lock, so this one waits (at most once)
         gave_up      not acquired: the attempt timed out, was cancelled, or failed, or the client was closed
         refused      not acquired: the lock was held, and the caller did not want to wait
-        held         the lock was acquired, a group was joined, or a partition was assigned
+        held         the lease was acquired
         renewed      the server extended the lease
         unsure       a renewal failed and is repeated; the lease is lost if none succeeds in time
         wanted       another client waits for the lock; this is only a hint (at most once)
@@ -55,11 +58,9 @@ class Event(NamedTuple):
     Each lifecycle has exactly one final event, unless the process dies first. A forked child reports no more events for
     the lifecycles that it inherits.
 
-    A sticky lock reuses one lease for several acquisitions in a process. Each acquisition has its own lifecycle, but
-    all report the same fencing ``token`` and the same lock request, ``claim``.
-
-    A thread or task may wait for a sticky lock that its own process holds. Nothing is sent to the server for that wait,
-    so ``claim.id`` is empty in its events.
+    With the lock option ``sticky=True``, a process keeps its lease between uses of the lock. Each use has its own
+    lifecycle, but all report the same ``token`` and ``claim``. Waiting for such a lock within the process sends nothing
+    to the server, so ``claim.id`` is empty in those events.
     """
 
     kind: str
@@ -138,9 +139,8 @@ class LeaseLife:
         self._steps.append((kind, turnstile, claim, token, why))
         postponed: deque[LeaseLife] | None = getattr(_this_thread, "postponed", None)
         if postponed is not None:
-            # This thread is already inside a monitoring callback, which may be holding locks. Deliver the new
-            # event after that callback returns. A callback gets here by causing an event, or by being
-            # interrupted by a signal handler.
+            # This is a nested call: one of the user's callbacks is already running on this thread. That callback may be
+            # holding locks, so deliver the new event only after it returns.
             postponed.append(self)
             return
         postponed = _this_thread.postponed = deque[LeaseLife]((self,))
@@ -175,10 +175,11 @@ class LeaseLife:
                 log.exception("a hook raised an error while handling the event %s of %s", kind, turnstile.address)
 
     def _next_kind(self, kind: str) -> str:
-        """Return the event name to pass to the monitoring callbacks, or '' to drop a duplicate or out-of-order event.
+        """Return the name under which to report the lock event ``kind``, or '' to drop a
+        duplicate or out-of-order event.
 
-        The name is usually ``kind`` itself. It differs if ``kind`` contradicts an earlier event: "gave_up" after
-        "held" becomes "released".
+        A name is changed only to keep the sequence consistent. For example, a lock already reported as "held" must end
+        with "released" rather than "gave_up".
         """
         # Events come from several threads, so they can repeat or contradict each other. For example, one thread may see
         # the lock granted just as another stops waiting for it.

@@ -112,8 +112,8 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
     def close(self) -> None:
         """Shut down this Celery beat scheduler and resign as leader, so that a standby takes over at once.
 
-        Celery may call this from a signal handler while `tick` is still sending tasks. Resigning is then left to
-        Celery's second call, after `tick` has returned.
+        If a signal handler calls this while tasks are being sent, do not resign yet. Celery calls `close`
+        again when the sending is over.
         """
         super().close()
         if not self._ticking and self._leadership is not None:
@@ -160,8 +160,8 @@ class LeaderScheduler(_beat.Scheduler):  # type: ignore[misc]
         self._leadership, self._cell = leadership, cell
         if leadership.can_hand_over:
             leadership.on_hand_over(self._on_hand_over)
-        # Save the schedule now, in case it has a new periodic task. That task's timer has just started, and a failover
-        # before the first save would restart it.
+        # Save the schedule now, in case it has a new periodic task. Otherwise, after a failover, the next leader would
+        # count that task's first interval from zero again.
         self._write()
         log.info(
             "Celery beat has won the leader election %s, and now sends the scheduled tasks (fencing token %d)",

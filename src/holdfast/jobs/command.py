@@ -92,8 +92,8 @@ class JobCommand:
 
     @cached_property
     def room(self) -> int:
-        """The number of bytes left on this command line for the arguments that replace ``{}``, given
-        the operating system's limit.
+        """How many bytes of arguments can be added to this command, xargs-style, within the
+        operating system's size limit.
 
         Each argument costs its length plus `ARGUMENT_BYTES`.
         """

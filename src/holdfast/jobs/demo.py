@@ -49,9 +49,9 @@ FREE_BATCHES = 3
 PATIENCE_S = 60.0
 """How long one step may take before the demo fails."""
 
-# In `holdfast demo`, workers hash files with this shell script. $0 is a control folder, and $1 is the worker's
-# number N. While the file gate.N exists there, the script blocks, except in its first few runs. While slow.N
-# exists, it takes an extra second.
+# This shell script hashes files for the workers of `holdfast demo`. The demo controls their pace through files in the
+# folder $0. The file slow.N slows worker N down. The file gate.N blocks it after its first few runs, so that the demo
+# can kill or pause it mid-work.
 COMMAND = """
 home=$0 me=$1 n=0; shift
 echo >> "$home/runs.$me"
@@ -185,8 +185,8 @@ class _Demo:
 
         self._until(f"{PAUSE_AT:.0%} of the files are recorded", lambda: self._reached(PAUSE_AT))
         self._pause(self.workers[PAUSED])
-        # Deleting this file unblocks the paused worker's subprocess, which then finishes hashing. The worker now has
-        # results that it cannot save until it is resumed, as the demo intends.
+        # The demo wants the paused worker to be left with unsaved results. Its subprocess waits for as long as this
+        # file exists, so delete the file to let the subprocess finish.
         (self.folder / f"gate.{PAUSED}").unlink()
         self.event(
             f"worker {PAUSED} is paused (SIGSTOP) with unsaved results, for longer than its lease of {TTL_S:g} s"
@@ -266,10 +266,10 @@ class _Demo:
         return 0 if state is None else self.records.count(state).done
 
     def _all_at_work(self) -> bool:
-        """Return whether ``holdfast demo`` is ready to kill one worker process and pause another.
+        """Return whether the fault-tolerance demo is ready to kill one worker process and pause another.
 
-        All workers must have joined, all input must be uploaded, and the two victims must be
-        in the middle of their work.
+        All workers must have started, and the batch job must contain every file to be hashed. The two chosen workers
+        must be in the middle of a task.
         """
         state = self.records.state()
         return (
@@ -312,8 +312,8 @@ class _Demo:
         """Overwrite one stored result of ``holdfast demo`` with a wrong value, to show that the
         final verification notices.
         """
-        # Only the worker that owns a partition may change its stored results. So join as a worker. The others have
-        # exited, so this process will be assigned every partition.
+        # To corrupt a result for the demo, we need write access, which only the batch job's workers have. So join as a
+        # worker. The real workers have exited, so we get access to every partition of the results.
         state = self.records.existing_state()
         with self.records.members(state).join() as share:
             self._until("this process owns all partitions", lambda: len(share.owned) == state.partitions)

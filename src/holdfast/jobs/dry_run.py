@@ -37,10 +37,9 @@ def planned_commands(
 def _planned_items(
     records: JobRecords, command: JobCommand, settings: JobSettings, given: JobInput
 ) -> Iterator[Iterable[JobItem]]:
-    """Yield the input lines that a batch job has yet to process, for ``--dry-run``.
+    """Yield the work items that a batch job has yet to process, for ``--dry-run``.
 
-    The lines come in groups, at most one partition's worth in each. A real run never mixes partitions in one command
-    line, so the dry run must not either.
+    The items come in groups, as in a real run: only items of the same group may be passed to one subprocess together.
     """
     state = records.state()
     job = None if state is None else records.count(state)
@@ -59,10 +58,10 @@ def _planned_items(
 def _left(
     records: JobRecords, state: JobState, job: JobCounters, partition: int, retry_dead: bool, given: JobInput
 ) -> Iterator[JobItem]:
-    """Yield the input lines that a batch job has yet to process in one ``partition`` of its work.
+    """Yield the work items that remain to be done in one shard of a batch job. ``partition`` is the shard's number.
 
-    Unfinished lines on the server come first, then new lines from the local input ``given``. Lines that have failed
-    permanently are included only with ``retry_dead``.
+    Items that were submitted earlier come first, then the new ones in ``given``. Items that have failed permanently are
+    included only with ``retry_dead``.
     """
     known: list[bytes] = []
     counters = job.counters[partition]

@@ -14,10 +14,10 @@ from .state import JobState
 
 
 class ItemAction(Enum):
-    """What a batch job does with one of its input lines.
+    """What a batch job does with a work item: run it, wait, or leave it out.
 
-    A line is normally `RUN`. When the user reruns a job, a line that failed last time must `WAIT` until all input is
-    read. If the user has removed it from the input, the result is `LEAVE_OUT`.
+    Only items that failed in an earlier run can wait or be left out. The user may have removed them from the input
+    since. So they wait while the input is read, and are left out if it no longer has them.
     """
 
     RUN = 1
@@ -26,10 +26,10 @@ class ItemAction(Enum):
 
 
 class EarlierFailures:
-    """The retry policy for input lines that failed in an earlier run of a batch job.
+    """The policy for retrying the work items that failed in an earlier run of a batch job.
 
-    A failed line is retried if the user submits it again, and skipped otherwise. That is known only after all worker
-    processes have read their input.
+    An item is retried only if it is in this run's input too. So all such items wait until the
+    whole input has been read.
     """
 
     def __init__(self) -> None:
@@ -45,32 +45,33 @@ class EarlierFailures:
 
     @property
     def are_decided(self) -> bool:
-        """Whether it is known yet which failed work items a rerun of a batch job will retry.
+        """Whether a restarted batch job has decided which of its failed work items to retry.
 
-        It retries those that the user submits again, so this is False until all submissions are in.
+        It retries those that are still in its input, so this is False until the whole input has been read.
         """
         return self._unlisted is not None
 
     def wait(self) -> None:
-        """Put the failed work items from a batch job's earlier runs on hold. This method does not block.
+        """Postpone the decision on which of a batch job's failed work items to retry. This only sets a flag.
 
-        Call it while the user is still submitting items, because only resubmitted ones are to be retried.
+        Call it while the job's input is still being read. An item is retried only if that input contains it.
         """
         self._unlisted = None
 
     def decide(self, notes: JobNotes, state: JobState) -> None:
-        """Load the final list of failed work items that a rerun of a batch job will skip, because the
-        user did not resubmit them.
+        """Settle which failed work items a restarted batch job retries: all except those that the user
+        has removed from its input.
 
-        Call this once all submissions are in. ``notes`` contains the list, and ``state`` identifies the current run.
+        Call this once the whole input has been read. ``notes`` lists the removed items, and ``state``
+        identifies the current run.
         """
         self._unlisted = notes.left_out(state)
 
     def action(self, item: JobItem) -> ItemAction:
-        """Return whether to run ``item``, one work item of a batch job: `RUN`, `WAIT` or `LEAVE_OUT`.
+        """Return what a batch job should do with the work item ``item``.
 
-        A item that failed in an earlier run is run only if the user has resubmitted it. Until that is known, the answer
-        is `WAIT`. All other items get `RUN`.
+        The answer is `RUN`, unless the item failed in an earlier run. Such an item gets `WAIT` while the job's input is
+        being read. It then gets `RUN` if the input still contains it, or `LEAVE_OUT` to skip it.
         """
         if self._notes is None or not (item.failed or item.id in self._notes.failed):
             return ItemAction.RUN

@@ -164,10 +164,10 @@ def blocks(items: Iterable[JobItem]) -> Iterator[list[JobItem]]:
 
 
 def pack(items: Sequence[JobItem]) -> bytes:
-    """Encode input lines of a batch job as bytes, for storage on the server.
+    """Encode the input lines of a batch job as bytes, for storage on the server.
 
-    Each record has a counter for duplicates in front: the second "a.txt" becomes "2 a.txt". Records are separated by
-    newlines, or by NUL bytes if any contains a newline.
+    Each line gets a number that tells duplicates apart: "a.txt" twice becomes "1 a.txt" and "2 a.txt". The separator is
+    a newline, or NUL if any item contains a newline.
     """
     packed = [b"%d %s" % (one.occurrence, one.line) for one in items]
     if any(b"\n" in one.line for one in items):

@@ -48,8 +48,9 @@ class JobCheck:
         self._seen: JobState | None = None
 
     def has_work(self) -> bool:
-        """Return whether a batch job has work left for this process. If not, note why in the report
-        that the user sees at exit.
+        """Return whether a batch job has work left for this process.
+
+        If it has none, the reason is saved to be shown to the user.
         """
         if self._is_interrupted():
             return False
@@ -62,8 +63,8 @@ class JobCheck:
         return not is_idle
 
     def _is_idle(self) -> bool:
-        """Return whether a batch job has no work left, either on the server or in the input that the
-        user gave to this process.
+        """Return whether this worker process has nothing to do: the shared batch job has no unfinished work, and this
+        process has no new work to submit.
         """
         state = self._seen = self._records.state()
         if state is None:
@@ -84,9 +85,10 @@ class JobCheck:
         return True
 
     def _input_has_skipped_items(self) -> bool:
-        """Return whether the user has resubmitted a work item that a batch job had dropped.
+        """Return whether this process's input brings back a work item that the batch job has skipped.
 
-        A job drops a failed item when the user reruns the job without that item.
+        For example, "a.txt" fails on Monday. On Tuesday the user leaves it out, so the job marks it as skipped. If
+        Wednesday's input has "a.txt" again, this returns True.
         """
         return self._given.is_complete and any(
             record["attempts"] == 0 and self._given.has(one.id) for one, record in dead_items(self._records)
@@ -106,8 +108,8 @@ class JobCheck:
             if not self._is_idle():
                 return True
             if self._summary.status != "nothing to do":
-                # The status has changed from "the batch job is empty" to "it has finished". So work was submitted, and
-                # other processes have already done it all. Stop waiting.
+                # "nothing to do" is the status of a batch job that is still empty. Here the job has received work, but
+                # other processes have already finished it. So stop waiting for work.
                 break
         return False
 

@@ -49,7 +49,8 @@ class JobInput:
         self._fingerprints: list[InputFingerprint] = []
         self._lines = 0  # how many lines were read, empty ones included
         self._items = 0
-        # Whether to list each new input line in the SQLite table "fresh", the backlog of lines to upload to the server.
+        # The SQLite table "fresh" lists the work items that this process has yet to upload. It is filled on first use,
+        # and this flag says whether that has happened.
         self._tracks = False
         self._complete = False
         self._error: BaseException | None = None
@@ -163,9 +164,10 @@ class JobInput:
     # The following methods go through all buffered lines. Call them only after the last line has been added.
 
     def fingerprints(self, partitions: int) -> list[InputFingerprint]:
-        """Split the buffered lines by id into ``partitions`` ranges, and return a fingerprint for each range.
+        """Summarize the work items that this process submits to a batch job, for comparison with what the server has.
 
-        A fingerprint is the number of lines and a checksum of their ids.
+        The job is split into ``partitions`` shards. Return one fingerprint per shard: the
+        number of items, and a checksum.
         """
         if len(self._fingerprints) != partitions:
             self._fingerprints = [
@@ -178,9 +180,10 @@ class JobInput:
         return (row[0] for row in rows)
 
     def items_except(self, known: Iterable[bytes], partition: int, partitions: int) -> Iterator[JobItem]:
-        """Return the buffered lines of one partition, except those whose ids are in ``known``.
+        """Return the work items that this process submits to one shard of a batch job. Leave out those
+        whose ids are in ``known``.
 
-        Lines are split by id into ``partitions`` equal ranges, and ``partition`` is the number of the range to return.
+        ``partition`` is the shard's number, and ``partitions`` is the total number of shards.
         """
         ids = [(id,) for id in known]
         with self._writing():
@@ -211,8 +214,9 @@ class JobInput:
     # before the last line is read.
 
     def unpublished(self, partitions: int) -> list[int]:
-        """Split the buffered lines by id into ``partitions`` ranges. Return the numbers of the ranges that have lines
-        not yet uploaded (published) to the server.
+        """Return the numbers of the shards of a batch job for which this process still has work items to upload.
+
+        ``partitions`` is the total number of shards.
         """
         with self._writing() as execute:
             if not self._tracks:

@@ -83,8 +83,8 @@ class JobMember:
         self._error: BaseException | None = None
         self._printer = printer
         self._counters: JobCounters | None = None  # The batch job's latest progress counters from the server.
-        # Earlier progress counters, kept to avoid re-reading the parts of the batch job that are finished. This is None
-        # while work is still being submitted, since no part is finished for good then.
+        # A cache of the batch job's progress counters per partition. Finished partitions are taken from here instead of
+        # the server. It is None while any process is submitting work, which could make them unfinished again.
         self._known: JobCounters | None = None
         # The highest count of work items that the server has ever reported. A lower count later
         # means that it has lost data.
@@ -137,9 +137,9 @@ class JobMember:
     # The following methods cover a worker process's time in a shared batch job, from joining to leaving.
 
     def _take_part(self) -> None:
-        """Join a shared batch job as a worker, work until nothing is left to do, and leave.
+        """Join a batch job that several processes share, work until nothing is left to do, and leave.
 
-        One thread uploads this process's input lines to the server, while others run the user's command on them.
+        One thread submits this process's work items to the job, while other threads execute items.
         """
         with contextlib.ExitStack() as stack:
             if self._given:
@@ -164,8 +164,8 @@ class JobMember:
         try:
             before = self._count(None)
             self._summary.done_before = before.done
-            # Note whether any work item failed the last time this batch job was run. Tasks that are
-            # about to be retried count too.
+            # Tell the publisher whether earlier runs of this batch job left permanently failed work items, including
+            # any about to be retried. If there are none, it need not fetch their list.
             self._publisher.had_dead = any(one.failed for one in before.counters)
             notes = self._records.notes(self._partitions.state)
             self._runner.earlier.load(notes)
@@ -198,9 +198,9 @@ class JobMember:
             summarize(self._summary, self._records, state, counters)
 
     def _note_failures(self) -> None:
-        """Save the ids and exit codes of any newly failed work items that made this batch job stop.
+        """Save the ids and exit codes of the work items whose failure has aborted this batch job.
 
-        The items stay queued on the server. A rerun uses the saved ids to retry only those that the user submits again.
+        The next run needs the ids, so that it can skip failed items that the user has removed from the input.
         """
         failed = self._runner.stopped_by
         codes = {id: failed.pop(id) for id in list(failed)}
@@ -311,10 +311,10 @@ class JobMember:
         return None if is_over else counters
 
     def _judge_failures(self, publishing: bool) -> None:
-        """Decide which failed work items from a batch job's earlier runs to retry: those that
-        the user has submitted again.
+        """Decide which work items to retry, among those that failed in an earlier run of this batch job. An item is
+        retried if the current input still contains it.
 
-        ``publishing`` is True while any process is still submitting items. The decision is then postponed.
+        ``publishing`` means that some process is still adding input, so the decision has to wait.
         """
         earlier = self._runner.earlier
         if publishing or not self._publisher.is_done:
@@ -323,19 +323,18 @@ class JobMember:
             earlier.decide(self._records.notes(self._partitions.state), self._partitions.state)
 
     def _count(self, known: JobCounters | None) -> JobCounters:
-        """Read a batch job's progress counters from the server, and return them.
+        """Read a batch job's progress counters from the server, and return them. Also reload any of this process's
+        local data that they show to be stale.
 
-        Pass an earlier result as ``known`` to avoid re-reading the parts that were already finished.
-
-        Also refresh this process's in-memory work queues, if the counters show that they are out of date.
+        ``known`` is an earlier result, or None. Counters that were already final in it are not read again.
         """
         done_here = {part: part.done for part in list(self._partitions.owned.values())}
         self._counters = counters = self._records.count(self._partitions.state, known)
         self._most_items = max(self._most_items, counters.items)
         for part, done in done_here.items():
             if counters.counters[part.partition].done < done:
-                # The server has fewer results than this process has saved there, so it must have restarted and lost
-                # data. Drop the in-memory state and reload it, so that the lost work is redone.
+                # We have saved more completed work items than the server now reports, so it has lost data. Discard our
+                # local state for this partition of the batch job, so that the lost items run again.
                 self._partitions.discard(part)
         for partition in counters.unfinished:
             owned = self._partitions.owned.get(partition)

@@ -45,9 +45,10 @@ class JobNotes(NamedTuple):
 
     @staticmethod
     def load(data: bytes | None, state: JobState) -> JobNotes:
-        """Decode the JSON ``data`` in which a batch job stores its failed work items and other notes.
+        """Decode the JSON ``data`` into a `JobNotes` object, a batch job's record of its command
+        and its failed work items.
 
-        Return empty notes if there is no data, or if ``state`` shows that the job has since
+        Return an empty record if there is no data, or if ``state`` shows that the job has since
         been restarted from scratch.
         """
         if data:
@@ -80,18 +81,21 @@ class JobNotes(NamedTuple):
         return frozenset(self.unlisted or ()) if self.session == state.session else frozenset()
 
     def with_failures(self, codes: Mapping[str, int]) -> JobNotes:
-        """Return a copy of this object with ``codes`` added to its field ``failed``.
+        """Return a copy of this batch job record, with more failed work items added.
 
-        ``codes`` maps work item ids to exit codes. The field is only for failures that stop the whole batch job.
+        ``codes`` maps the id of each item to its exit code. Use this only for items that caused the job to abort.
         """
         return self._replace(failed=dict(list({**self.failed, **codes}.items())[-MOST_IDS:]))
 
     def compared(self, session: int, dead: Iterable[str], is_wanted: Callable[[str], bool]) -> JobNotes:
-        """Return a copy of this object with an updated list of failed work items that a batch job will not retry.
+        """Return a copy of this batch job record with an updated skip list: the failed work
+        items that will not be retried.
 
-        The list starts afresh for each run of the job, and ``session`` is the run's number. At first it has every
-        failed item, including the dead-letter ids in ``dead``. Each worker process then calls this method to strike off
-        the items for which ``is_wanted(id)`` is true.
+        Each worker calls this to take the items that it wants to retry off the list.
+
+        - ``session``: the number of the job's current run. Each run starts with all failed items on the list.
+        - ``dead``: the ids of permanently failed items, which start on the list too.
+        - ``is_wanted``: takes an item's id, and returns whether to retry it.
         """
         if self.session == session and self.unlisted is not None:
             candidates = self.unlisted

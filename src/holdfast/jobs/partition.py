@@ -44,10 +44,10 @@ class OwnedPartition:
     def __init__(self, records: JobRecords, partition: int, lease: Lease, owner: str) -> None:
         self.partition = partition
         self.lease = lease
-        self.active = 0  # how many threads are working on this slice of a batch job
+        self.active = 0  # the number of threads that are processing work items from this queue
         self.loading = False
-        # Whether this process is giving up this slice of a batch job, or has lost it. If so, it must
-        # start no more work from it.
+        # True once this process is handing the partition to another worker, or its lease on it has ended. No more work
+        # items may be started from it then.
         self.closing = False
         # When to fetch more work from the backend, as a monotonic time. Infinity means that nothing is left to fetch.
         self.load_at = 0.0
@@ -71,9 +71,7 @@ class OwnedPartition:
 
     @property
     def lost(self) -> bool:
-        """Whether this process no longer owns this slice of a batch job. That is so once its lease is lost,
-        and also once it is released.
-        """
+        """Whether this process's lease on one partition of a batch job has ended. A voluntary release counts too."""
         return self.lease.state in ("LOST", "RELEASED")
 
     @property
@@ -85,8 +83,9 @@ class OwnedPartition:
 
     @property
     def is_open(self) -> bool:
-        """Whether this process has write access to the stored results for this slice of a batch job. It gets that
-        access when it first fetches work.
+        """Whether this process is ready to save results for its partition of a batch job.
+
+        It first has to register with the server as their only writer. That happens when it loads its first work items.
         """
         return self._opened is not None
 
@@ -100,10 +99,10 @@ class OwnedPartition:
         return not (self._fresh or self._retries or self.active) and self.load_at == NEVER_S
 
     def due_at(self, count: int) -> float:
-        """Return the `time.monotonic` time at which this work queue next has to retry a failed
-        work item or fetch new items.
+        """Return when this work queue next needs attention, as a `time.monotonic` time.
 
-        Fetches count only if fewer than ``count`` items are queued.
+        That is when a failed item is due for a retry, or when more items should be fetched. No fetch is needed while at
+        least ``count`` items are queued.
         """
         load_at = self.load_at if self.needs_block(count) else NEVER_S
         return min(load_at, self._retries[0][0] if self._retries else NEVER_S)
@@ -117,13 +116,11 @@ class OwnedPartition:
         return not self.loading and len(self._fresh) < count and len(self._retries) < WAITING
 
     def take(self, count: int, room: int, now: float) -> tuple[list[JobItem], int]:
-        """Remove up to ``count`` input lines from this queue, to pass to one subprocess. Return the lines and the
-        number of earlier attempts.
+        """Take up to ``count`` work items from this queue, as arguments for one subprocess. Several are taken only if
+        they fit into ``room`` bytes. Return the items, and how often they were tried before.
 
-        A failed line whose retry is due at ``now`` comes first. It is returned alone, so that
-        it cannot make others fail.
-
-        Several lines are returned together only if they fit into ``room`` bytes.
+        A failed item has priority if its retry is due at ``now``. It runs alone, so that another
+        failure affects no other items.
         """
         if self._retries and self._retries[0][0] <= now:
             _, tries, item = heapq.heappop(self._retries)
@@ -145,25 +142,23 @@ class OwnedPartition:
         heapq.heappush(self._retries, (at, tries, item))
 
     def is_behind(self, published: PublishedInput, state: JobState) -> bool:
-        """Return whether this in-memory work queue is out of date.
+        """Return whether this in-memory work queue is out of date, because items were added or the user has
+        asked to retry failed ones.
 
-        It is if ``published`` shows new input on the server, or if ``state`` shows that the user has asked
-        to retry failed work items.
+        ``published`` describes the items that the server has now. ``state`` is the batch job's latest state, which
+        counts the requests to retry.
         """
         return self.blocks != published.blocks or self._counters.retrial != state.retrials
 
     # The following methods send requests to the server.
 
     def load(self, state: JobState) -> list[JobItem]:
-        """Fetch the next chunk of a batch job's input lines from the server, and return those that
-        still have to be processed.
+        """Fetch the next chunk of work items for one shard of a batch job, and return those that are not done yet.
+        ``state`` is the job's current state.
 
-        ``state`` says, among other things, whether the user has asked to retry failed lines.
+        The first call also fences off the shard's previous owners, so that they can no longer save results.
 
-        The first fetch also takes over write access to the results. From then on, the server refuses late writes from
-        this partition's earlier owners.
-
-        Raises `StaleToken` or `LeaseLost` if this process is no longer the owner, and `Unavailable` if
+        Raises `StaleToken` or `LeaseLost` if this process no longer owns the shard, and `Unavailable` if
         the server cannot be reached.
         """
         with self._lock:
@@ -295,7 +290,7 @@ class OwnedPartition:
                 self._reopen()
 
     def _reopen(self) -> None:
-        """Reacquire write access to a batch job's stored results, after a write got no answer.
+        """Get a fresh handle for saving a batch job's results, so that a write that got no answer can be retried.
 
         Keep trying until the server answers. Raises `LeaseLost` if this process's lease expires first.
         """

@@ -121,7 +121,9 @@ class OwnedPartitions:
         self.stop_commands(part)
 
     def reload(self, partition: int) -> None:
-        """Wake a worker thread to check the server for new work in ``partition``, one slice of a batch job."""
+        """Schedule an immediate fetch of new work for this ``partition`` of a batch job, and
+        wake a worker thread to do it.
+        """
         with self._changed:
             part = self.owned.get(partition)
             if part is not None:
@@ -140,13 +142,11 @@ class OwnedPartitions:
             return not self.commands and all(part.idle for part in self._live.values())
 
     def next_task(self, count: int, room: int) -> WorkerTask | None:
-        """Block until there is a task for a worker thread of a batch job, and return it. Return None
-        once this process is stopping.
+        """Block until a batch job has a task for the calling worker thread, and return it. Return None once this
+        process is stopping. Call `task_done` after each task.
 
-        A task has at most ``count`` input lines to process. Several lines must fit into ``room`` bytes together. A task
-        with no lines means "fetch more from the server".
-
-        Call `task_done` afterwards.
+        A task has at most ``count`` input lines. Their total size is at most ``room`` bytes, but a single line may be
+        larger. An empty task means "fetch more lines from the server".
         """
         with self._changed:
             while not self.stopping:
@@ -159,10 +159,10 @@ class OwnedPartitions:
             return None
 
     def _find_task(self, count: int, room: int, now: float) -> WorkerTask | None:
-        """Return a task that a worker thread of a batch job can start at the time ``now``, or None.
+        """Choose the next task for a worker thread of a batch job. Return None if nothing is due at the time ``now``.
 
-        Processing queued input lines has priority over fetching more. ``count`` limits the number of lines in a task,
-        and ``room`` their size in bytes.
+        The first choice is to process up to ``count`` input lines, within a size limit of ``room`` bytes. The second
+        choice is to download more lines.
         """
         task: WorkerTask | None = None
         idle: list[int] = []
@@ -196,9 +196,10 @@ class OwnedPartitions:
             self._changed.notify_all()
 
     def loaded(self, part: OwnedPartition, items: Sequence[JobItem] | None) -> None:
-        """Queue ``items``, the input lines that were just fetched for ``part``, one slice of a batch job's work.
+        """Hand newly downloaded ``items`` of a batch job to the worker threads, by adding them to the queue
+        of the partition ``part``.
 
-        Pass None if the fetch failed. It is then retried shortly.
+        If the download failed, pass None to schedule a retry.
         """
         with self._changed:
             part.loading = False

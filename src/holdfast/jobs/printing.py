@@ -94,8 +94,7 @@ class OrderedPrinter(OutputPrinter):
 
     Each subprocess must handle exactly one input line. If a line is retried, only its last output is printed.
 
-    An output waits in a temporary file until all earlier ones are printed. If one of those never arrives because
-    another worker produced it, the wait lasts until `finish`.
+    Outputs wait for their turn in a temporary file. Call `finish` at the end to print any that are still waiting.
     """
 
     def __init__(self, given: JobInput, has_bar: bool = False) -> None:
@@ -106,8 +105,8 @@ class OrderedPrinter(OutputPrinter):
         # These arrays locate each item's output in the temporary file, by offset and size. The index is the item's
         # position in the input. A size of -1 means that the output has not arrived yet.
         self._starts, self._sizes = array("q"), array("q")
-        # The (offset, size) in `_held` of each output that cannot be sorted, and is printed last. For example, its work
-        # item may have been submitted on another machine, and so have no position in the local input.
+        # Subprocess output is printed in input order, but some has no place in that order and is printed last. This
+        # lists the (offset, size) of each such output in a temporary file.
         self._others: list[tuple[int, int]] = []
         self._next = 0
 
@@ -131,10 +130,9 @@ class OrderedPrinter(OutputPrinter):
             self._place(start, len(output), id)
 
     def _place(self, start: int, size: int, id: str) -> None:
-        """Register a batch job's buffered output for the input line ``id``. Then print every output whose earlier
-        lines have all been printed.
+        """Record where the output for the input line ``id`` is buffered: ``size`` bytes at the file offset ``start``.
 
-        ``start`` and ``size`` locate the output in this printer's buffer file, in bytes.
+        Then print as many buffered outputs as possible while keeping them in input order.
         """
         self._size += size
         position = self._given.position(id)
@@ -143,12 +141,13 @@ class OrderedPrinter(OutputPrinter):
             self._starts.extend([0] * missing)
             self._sizes.extend([-1] * missing)
         if not self._given:
-            # Outputs are normally sorted like this process's input lines. It was given none, so print at once.
+            # This process only helps with work that others submitted, so it has no input order to
+            # follow. Print the result at once.
             self._print(start, size)
             return
         if position is None or self._sizes[position] >= 0:
-            # Outputs are sorted by the position of their input line. This one has no free position, so print it last.
-            # Either its line was submitted by another process, or the line was processed twice.
+            # This result cannot be printed in input order, so print it last. Its input line either came from another
+            # process, or already has a result.
             self._others.append((start, size))
             return
         self._starts[position], self._sizes[position] = start, size

@@ -36,8 +36,8 @@ class InputPublisher:
     """An uploader that sends this process's input lines to the server, where all workers of a batch job can read them.
     ``is_done`` is True once it has finished.
 
-    Submitting a line that failed in an earlier run makes the job retry it. With ``retries_dead``, the
-    job retries all failed lines.
+    If any of these lines failed in an earlier run, the job retries them. Pass ``retries_dead=True`` to retry all
+    of the job's failed lines.
     """
 
     def __init__(self, records: JobRecords, given: JobInput, partitions: OwnedPartitions, retries_dead: bool) -> None:
@@ -97,9 +97,9 @@ class InputPublisher:
             self._repeat(lambda: publisher.publish(self._partitions.state, self._may_go_on, self._partitions.reload))
 
     def _compare_failures(self) -> None:
-        """Record on the server which failed work items of a batch job the user has not resubmitted to this process.
+        """Compare a batch job's previously failed items with this process's input, and save the result on the server.
 
-        A rerun of the job skips the failed items that were not resubmitted to any process.
+        The job retries a failed item only if it is still in the input of some worker process.
         """
         records, state = self._records, self._partitions.state
         dead = [one.id for one, _ in dead_items(records)] if self.had_dead else []

@@ -91,20 +91,20 @@ class StreamPublisher:
                         on_published(partition)
 
     def _learn(self, state: JobState, partition: int, blocks: int) -> None:
-        """Download the input lines that a batch job already has in one ``partition`` of its storage, to
-        avoid uploading duplicates.
+        """Find out which input lines of a batch job are already on the server, to avoid uploading them twice.
 
-        ``blocks`` is the number of stored chunks. Chunks that this process has seen before are skipped.
+        The server has ``blocks`` blocks of lines for this ``partition``. Only blocks that are new to
+        this process are downloaded.
         """
         for number in range(self._read.get(partition, 0) + 1, blocks + 1):
             self._given.mark_published(read_block(self._records, state, partition, number)[1])
             self._read[partition] = number
 
     def _blocks(self, state: JobState, partition: int) -> Iterator[list[JobItem]]:
-        """Yield chunks of a batch job's input lines for the caller to upload. Only lines that belong to ``partition``,
-        one slice of the job, are included.
+        """Yield the input lines that still have to be sent to the server for one ``partition`` of a
+        batch job, a list at a time.
 
-        Upload each chunk before asking for the next, because asking marks it as uploaded.
+        The caller must send each list before continuing. When the generator resumes, it marks that list as sent.
         """
         while block := self._given.next_block(partition, state.partitions):
             yield block
@@ -172,9 +172,9 @@ def _differing(
 def _missing(
     records: JobRecords, state: JobState, partition: int, published: PublishedInput, given: JobInput
 ) -> Iterator[list[JobItem]]:
-    """Yield, in chunks, the lines of a batch job's local input ``given`` that the server does not have yet.
+    """Yield lists of the input lines that the server still lacks for one ``partition`` of a batch job.
 
-    Only ``partition``, one slice of the input, is compared. ``published`` says how many chunks the server has for it.
+    ``given`` holds the lines that the user supplied. ``published`` describes what has been uploaded so far.
     """
     numbers = range(1, published.blocks + 1)
     known = (bytes.fromhex(one.id) for n in numbers for one in read_block(records, state, partition, n)[1])

@@ -110,7 +110,8 @@ class JobRecords:
             if not others or state.stop:
                 state = replace(state, session=state.session + 1, stop="")
             state = replace(state, inputs=state.inputs + has_input, retrials=state.retrials + retry_dead)
-            # The process that starts a batch job stores `command`, a hash of its command line.
+            # When a batch job starts afresh, save the hash of its command line. Processes that join later use it to
+            # detect that their command differs.
             begins = stored is None or state.generation != stored.generation
             notes = [Change(NOTES, JobNotes(state.generation, command).dump())] if begins else []
             opened.put(state.dump(), notes)
@@ -119,8 +120,10 @@ class JobRecords:
             return state, join(state)
 
     def check_partitions(self, state: JobState, partitions: int | None) -> None:
-        """Raise `Misuse` if this batch job's items are already split into a different number of ``partitions`` than
-        requested. None is always accepted.
+        """Check that the requested number of ``partitions`` matches the number that this batch job already has.
+        Raise `Misuse` if it differs.
+
+        Skip the check if ``partitions`` is None.
         """
         if partitions is not None and partitions != state.partitions:
             raise Misuse(
@@ -131,8 +134,7 @@ class JobRecords:
     def stop(self, session: int, why: str) -> None:
         """Tell all worker processes of this batch job to stop, and store the reason ``why``.
 
-        A job can be started several times, and ``session`` is the number of the run to stop. A
-        newer run is not affected.
+        ``session`` identifies the run to stop. If the job has been restarted since that run, do nothing.
         """
         with self.lock("job") as lease:
             opened = self._job_cell().open(lease)
@@ -142,9 +144,10 @@ class JobRecords:
                     opened.put(replace(state, stop=why).dump())
 
     def notes(self, state: JobState) -> JobNotes:
-        """Read a batch job's notes from the server: a hash of its command line, and the failed items that stopped it.
+        """Fetch a batch job's `JobNotes` from the server. They record which command the job runs, and which
+        failed items made the job stop.
 
-        Notes from before the job was last rerun from scratch are ignored.
+        Restarting the job from scratch resets them to empty.
         """
         return JobNotes.load(self._job_cell().read([NOTES]).entries.get(NOTES), state)
 
@@ -161,8 +164,8 @@ class JobRecords:
                 opened.set(NOTES, change(notes).dump())
 
     def members(self, state: JobState) -> Partitions:
-        """Return the group that a process joins to work on this batch job. The group divides
-        the work among its members.
+        """Return the `Partitions` object that tracks this batch job's worker processes, and
+        divides the work among them.
         """
         return self.client.partitions(self._group_name, state.partitions, self.ttl_s)
 

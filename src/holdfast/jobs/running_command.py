@@ -32,9 +32,10 @@ class CommandOutcome:
     outputs: tuple[str, ...] = ()
     # The indexes of the entries in `outputs` that were truncated.
     cut: tuple[int, ...] = ()
-    # True if the command was cancelled instead of running to its end.
+    # True if the batch job cancelled this subprocess before it could finish.
     stopped: bool = False
-    # An error message, such as "timed out". With exit code 0, it says why the command's output was lost.
+    # An error message, such as "timed out". A successful subprocess can have one too, if its
+    # output could not be collected.
     note: str = ""
 
 
@@ -117,7 +118,7 @@ class RunningCommand:
         """Stop the child process and all processes that it started: SIGTERM first, then
         SIGKILL after `GRACE_S` seconds.
 
-        A child that has already exited is not reported as stopped.
+        If the child has already exited, its result stays unchanged.
         """
         with self._lock:
             self._stopped = self._stopped or self._process is None or self._ending is not None or self._end()

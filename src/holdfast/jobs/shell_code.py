@@ -47,8 +47,8 @@ OBSCURE = re.compile(
             # This matches shell syntax that is hard to analyse: backticks, here-documents, special
             # quotes, arithmetic and comments.
             r"`|<<|\$['\"\[]|\(\(|\\\{\}|(?:^|[\s;&|(])#",
-            # A batch job replaces {} in the user's shell script with an input item. This matches {} inside an array
-            # index or ${...}, where the shell might execute the item as code.
+            # The next pattern finds the placeholder {} in shell code such as `a[{}]` or `${x:{}}`. Substituting
+            # untrusted input there is unsafe, because the shell may evaluate it as code.
             r"\w\[[^]]*\{\}|\$\{[^}]*\{\}",
             rf"\[\[.*\s{COMPARISON}\s|\[\s+-v\b|\b(?:printf|test)\s+-v\b",
             r"\b(?:eval|trap|alias|source|let|declare|typeset|unset|ssh|rsh|su|watch|parallel|system|popen)\b",
@@ -97,11 +97,12 @@ def protected(argv: Sequence[str]) -> tuple[tuple[str, ...], frozenset[int]]:
 
 
 def _code(argv: Sequence[str]) -> tuple[str, int, bool] | None:
-    """Find an argument in ``argv`` that is a shell script containing the placeholder ``{}``, as in ``sh -c 'gzip {}'``.
-    A bare ``{}`` does not count, since the user then intends to run the substituted text.
+    """Find a shell script in ``argv`` that contains the placeholder ``{}``, as in ``sh -c 'gzip {}'``. Substituting
+    input into such a script risks shell injection.
 
-    Return (shell name, index of the argument, whether holdfast can parse that shell's syntax), or None
-    if there is no such script.
+    Return (shell name, index in ``argv``, whether holdfast can parse that shell's syntax), or None.
+
+    ``sh -c {}`` does not count, because it runs the input as code on purpose.
     """
     has_part = [number for number, one in enumerate(argv) if "{}" in one and one != "{}"]
     for number, argument in enumerate(argv):

@@ -87,8 +87,8 @@ class PartitionCounters(NamedTuple):
     def dead(self, retrials: int) -> int:
         """Return how many items in this partition of a batch job have failed permanently (dead letters).
 
-        ``retrials`` is how often the user has asked to retry failed items. After a new request, those items are pending
-        again, so the result is 0.
+        ``retrials`` counts the user's requests to retry all failed items. Return 0 if this partition has yet to handle
+        the latest request, since its failed items will run again.
         """
         return self.failed if self.retrial == retrials else 0
 
@@ -102,8 +102,8 @@ class PublishedInput(NamedTuple):
 
     @staticmethod
     def load(data: bytes | None) -> PublishedInput:
-        """Decode the JSON summary of a batch job's input for one partition. If ``data`` is None or empty, return
-        a summary with zero items.
+        """Parse the JSON ``data`` into a `PublishedInput`, a count and hash of uploaded work items. If ``data`` is None
+        or empty, the count is zero.
         """
         if not data:
             return PublishedInput()

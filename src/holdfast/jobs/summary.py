@@ -21,8 +21,8 @@ def summarize(
 ) -> None:
     """Fill in ``summary`` with a batch job's totals and failed items, across all its worker processes.
 
-    Failed items that the user has since removed from the job's input are not counted. The optional callback
-    ``is_given(id)`` returns False for such items. Without it, the server is asked.
+    A failed item is ignored if the user has since removed it from the job's input. ``is_given(id)`` tells whether an
+    item is still in the input. By default, that information comes from the server.
     """
     summary.items = counters.items
     summary.dead = counters.failed
@@ -37,7 +37,7 @@ def summarize(
             elif len(summary.failures) < LISTED:
                 summary.failures.append({**one.to_dict(), **record})
             elif is_given is None and not left_out:
-                # The list of failed items to show is full, and no item has to be subtracted from the failure count. So
-                # the remaining items need not be read.
+                # The job's summary cannot list any more failures. Reading on would only serve to count failed items
+                # that the user has removed from the input, and there are none.
                 break
     summary.failed = counters.failed - unlisted + stopped_here

@@ -39,8 +39,8 @@ POLL_MAX_S = 1.0
 
 
 def wait_for_input(given: JobInput, is_interrupted: Callable[[], bool], tell: Callable[[str], None]) -> None:
-    """Wait for the first item of a batch job's input ``given``, which a background thread is reading. Then
-    wait briefly for the rest.
+    """Wait until a background thread has read the first work item of a batch job into ``given``. Then wait a little
+    longer, since a complete input is cheaper to compare with the server's copy.
 
     Return early if the input ends or ``is_interrupted()`` is true. If the first item is slow to arrive, call ``tell``
     with a message for the user.
@@ -50,8 +50,8 @@ def wait_for_input(given: JobInput, is_interrupted: Callable[[], bool], tell: Ca
         if silent_until < monotonic():
             silent_until = float("inf")
             tell("still waiting for the first item on stdin; with < /dev/null this process joins without items")
-    # Wait longer while a batch job's input arrives very fast, as from a file. With the complete input, the caller can
-    # check in one step whether it was already uploaded.
+    # Keep waiting for the end of the input as long as lines arrive very fast, as from a file. Once it is complete, a
+    # single comparison shows whether the server already has it.
     fast_until = monotonic() + FAST_S
     while True:
         count, until = len(given), monotonic() + READ_S

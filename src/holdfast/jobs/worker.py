@@ -56,7 +56,7 @@ class ItemRunner:
         wake: Callable[[], None],
         printer: OutputPrinter | None,
     ) -> None:
-        self.is_unused = True  # True until the user's command is first run.
+        self.is_unused = True  # True until this process starts its first subprocess for the batch job.
         self.earlier = EarlierFailures()
         # A batch job can stop because its command failed for an input item. This maps the ids of such items to their
         # exit codes, until they are saved on the server.
@@ -89,8 +89,8 @@ class ItemRunner:
     def _load(self, part: OwnedPartition) -> None:
         items: list[JobItem] | None = []
         try:
-            # Do not start on a new partition of a batch job if the job has been stopped. Another worker may have just
-            # stopped it because an item in this partition failed. We would run that item again.
+            # Check that the batch job is still running before taking over a partition of its items. The previous owner
+            # may have just stopped the job because an item failed. Without this check, that item would run again.
             if part.is_open or not self._is_stopped():
                 items = part.load(self._partitions.state)
         except (StaleToken, LeaseLost):
@@ -129,10 +129,10 @@ class ItemRunner:
                 self._fail(part, one, tries + 1, outcome)
 
     def _is_wanted(self, part: OwnedPartition, item: JobItem, tries: int) -> bool:
-        """Return whether to run ``item`` of a batch job now.
+        """Return whether a batch job should run ``item`` now.
 
-        An item that failed in an earlier run is retried only if it is also in this run's input. If it is not, record it
-        as failed again. If that is not known yet, requeue it.
+        An item that failed in an earlier run is retried only if the user submits it again. Otherwise this method marks
+        it as still failed. If it is too early to tell, the item is requeued.
         """
         action = self.earlier.action(item)
         if action is ItemAction.WAIT:

@@ -97,10 +97,10 @@ def every(connection: ProxiedConnection) -> bool:
 
 
 def existing(connection: ProxiedConnection) -> bool:
-    """Return True for any ``connection``. Pass this predicate to `TcpProxy.silence` to block only the
-    connections that are open now.
+    """Match every ``connection``. Use this filter with `TcpProxy.silence` to block the connections that are
+    open now, but allow new ones.
 
-    With that method's default predicate, `every`, future connections are blocked too.
+    That method treats only its default filter, `every`, as covering future connections too.
     """
     return True
 

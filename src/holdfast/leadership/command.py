@@ -151,8 +151,8 @@ class _LeaderProcess:
     def supervise(self) -> None:
         """Wait until the child process and all processes that it started have ended.
 
-        Stop them early if this process must step down as elected leader. Also stop them if the child is late in
-        reporting that it is ready, or still alive.
+        Stop them early if this process must step down as elected leader. Also stop them if the child misses the
+        deadline for its "ready" message, or for a heartbeat.
         """
         command, child = self._command, self._child
         while True:

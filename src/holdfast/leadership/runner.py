@@ -154,10 +154,11 @@ class LeaderRunner:
         return LeadershipTerm(leadership, self._policy, self._signals, self._ttl_s)
 
     def _holds_off(self, term: LeadershipTerm) -> bool:
-        """Wait ``hold_off_s`` seconds if the previous elected leader crashed, because the program that it started may
-        still be running. ``hold_off_s`` is a setting of `RestartPolicy`.
+        """Delay this new leader's work if the previous leader crashed, since that leader's subprocess may still be
+        running. The delay is `RestartPolicy.hold_off_s` seconds.
 
-        Return False if this process is no longer the leader, or was asked to stop or step down.
+        Return True if work may start. Return False if this process lost the leadership, or was
+        asked to stop or step down.
         """
         if self._policy.hold_off_s and term.silent:
             self._tell(
@@ -170,8 +171,8 @@ class LeaderRunner:
 
     def _give_up(self, term: LeadershipTerm, *, silently: bool) -> None:
         lost = term.is_lost
-        # A silent resignation looks like a crash, so the next leader waits before it starts work. We need that if our
-        # own wait after the previous leader's crash was cut short.
+        # With `silently`, stepping down looks like a crash, so the next leader waits before it starts work. This is
+        # needed while an earlier, crashed leader's subprocess may still be running.
         term.resign(silently=silently)
         self._tell(f"lost the lead of {self._name}" if lost else f"resigned from {self._name}")
 
@@ -196,10 +197,10 @@ class LeaderRunner:
     # The following methods run the user's command (CMD) while this process leads, and restart it after failures.
 
     def _keep_running(self, term: LeadershipTerm) -> int | None:
-        """Run the user's command for one term as elected leader, and restart it after failures as often as allowed.
+        """Run the user's command while this process is the elected leader. Restart it after failures, up to the
+        configured limit, and finally return None.
 
-        If the command is configured to run only once, return the code with which this process should
-        exit. Otherwise return None.
+        In run-once mode, do not restart it. Return an exit code for this process instead.
         """
         while True:
             ended = self._command.run(term)

@@ -102,8 +102,8 @@ class LeadershipTerm:
     def note(self, state: str, step: str, *, serves: bool = False) -> None:
         """Publish the elected leader's ``state``, such as "running", for other processes to see.
 
-        ``step`` is added to a log of the leader's start-up. The log ends with the first call
-        that passes ``serves=True``.
+        While the leader is starting up, also add ``step`` to its progress log. Set the keyword argument ``serves`` to
+        True to mark the last step of the start-up.
         """
         self._leadership.note("" if self._serves else step, state=state)
         self._serves = self._serves or serves
@@ -112,8 +112,8 @@ class LeadershipTerm:
     def resign(self, *, silently: bool) -> None:
         """Give up the leadership, so that the next leader is elected without waiting for the lease to expire.
 
-        With ``silently=True``, the resignation looks like a crash. The next leader then applies its start-up delay, if
-        it has one, in case earlier work is still running.
+        With ``silently=True``, the next leader believes that this one crashed. It may then wait a while,
+        to let leftover work finish.
         """
         self._closing = True
         self._noted.set()

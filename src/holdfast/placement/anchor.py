@@ -177,9 +177,9 @@ class Anchor(Placement):
 
     @staticmethod
     def _used(gone: list[int], size: int) -> int:
-        # Return the length to which a list of `size` servers can be trimmed. `gone` has the indexes of the removed
-        # servers, oldest first. Only an initial run of removals from the list's end can be trimmed:
-        # `_used([4, 3, 0], 5)` is 3.
+        # Shrink a list of `size` hash buckets by dropping removed ones from its end. Go through `gone` in order of
+        # removal, and stop at the first that is not the last bucket. For example, `_used([4, 3, 0], 5)` drops 4 and 3,
+        # and returns the new size, 3.
         for slot in gone:
             if slot != size - 1:
                 break

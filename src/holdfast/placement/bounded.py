@@ -52,14 +52,14 @@ class BoundedLoads:
         self._table: Table | None = None
         # The largest fraction of all keys that each server may hold, by server name.
         self._bounds: dict[str, Fraction] = {}
-        # A server may hold only a fraction of all keys, so it can become overloaded when the total number of keys
-        # falls. No server is overloaded while the total stays above this number.
+        # Each server's limit is a percentage of all keys, so removing keys lowers the limits. They only need rechecking
+        # once the total number of keys is down to this threshold.
         self._overload_threshold = -1
 
     @property
     def placement(self) -> Placement:
-        """The `HashRing`, or similar object, that lists the servers and ranks them for each key. A key goes to its
-        highest-ranked server that is not full.
+        """The underlying `HashRing`, or similar object. It holds the list of servers, and decides
+        which ones each key prefers.
         """
         return self._placement
 
@@ -122,10 +122,10 @@ class BoundedLoads:
             return self._put(raw, key, placement, len(self._node_of) + 1)
 
     def release(self, key: Key) -> Moves:
-        """Remove ``key`` from its server, and return any other keys that have to change servers as a result.
+        """Remove ``key`` from the server that it was assigned to. Return any other keys that must move as a result.
 
-        Keys may move because each server is limited to a fraction of all keys. When the total shrinks, a full server
-        can end up over its limit.
+        Each server's limit is a percentage of all keys. Removing a key lowers the limits, so a full
+        server may have to give up keys.
         """
         raw = key_bytes(key)
         with self._writing:
@@ -195,8 +195,8 @@ class BoundedLoads:
         table = placement._table  # pyright: ignore[reportPrivateUsage]
         if table is not self._table:
             self._table, self._bounds = table, self._bounds_of(placement)
-            # Servers were added, removed or changed, so one of them may now hold too large a share of the keys. Force a
-            # check for that, however many keys there are.
+            # The servers have changed, so one may now have too many keys. The overload check runs when
+            # `key count <= threshold`, so this value forces it to run.
             self._overload_threshold = sys.maxsize
         return placement
 

@@ -127,8 +127,9 @@ def _moves(old: Sequence[str], new: Sequence[str], zones: Mapping[str, str | Non
     """Return a `Move` for each node that needs a copy of a key, when the key's replicas change from the nodes ``old``
     to the nodes ``new``. ``zones`` maps nodes to their availability zones.
     """
-    # Choose a source for each node that newly needs a copy of the key. Prefer a node that keeps its copy, ideally in
-    # the same zone. Otherwise use a node that is about to delete its copy, which must wait until all copying is done.
+    # Decide where each new replica of a key is copied from. Prefer a server that keeps its replica, ideally in
+    # the destination's zone. Otherwise use a server that is losing its replica. It must not delete the key
+    # until all copies are made.
     came = [name for name in new if name not in old]
     if not came:
         return ()

@@ -200,8 +200,7 @@ def _moving(steps: Iterable[Step]) -> Iterator[tuple[int, tuple[str, str] | None
     end = -1
     for step in steps:
         if isinstance(step, RangeStep) and step.first > end:
-            # A data migration can have several steps for the same range of the hash ring, one per replica. Draw each
-            # range only once, for its first step.
+            # With replication, the same range of hashes may be copied to several servers. Yield each range only once.
             if step.first > end + 1:
                 yield step.first - 1, None
             yield step.last, (loser(step), step.target)
@@ -238,8 +237,8 @@ def _sliced(arcs: Sequence[tuple[int, Owner]]) -> Iterator[tuple[int, Owner]]:
             owed[owner] += min(last, end) - start + 1
             start = min(last, end) + 1
             index += last <= end
-        # The hash ring is drawn in equal slices of one colour each. Give this slice to the node that has been drawn too
-        # small by the most so far. That way, a node's many tiny ranges add up to a visible slice.
+        # A picture of the hash ring has a fixed number of slices, each in one server's colour. `owed` is each server's
+        # share that is not drawn yet. Carrying it over lets many tiny ranges add up to a visible slice.
         owner = max(owed, key=owed.__getitem__)
         owed[owner] -= size
         yield end, owner

@@ -165,7 +165,7 @@ class Plan:
     def place(self, key: Key) -> int:
         """Return the hash of ``key``, which is its position on the hash ring.
 
-        Each step of this migration plan moves one range of hashes. Use the result to find the steps that move ``key``.
+        Data is moved between servers in ranges of hashes. Use the result to tell which range contains ``key``.
         """
         hasher = hasher_of(self.hash)
         return hash_key(key) if hasher is None else hasher(key_bytes(key))

@@ -91,8 +91,8 @@ class HashRing(Placement):
 
     @property
     def _deciding_options(self) -> tuple[str, ...]:
-        # A hash ring's fingerprint already includes each server's number of virtual nodes. So it can leave out the
-        # ring's only option, `points`, which sets that number.
+        # No options need to go into the checksum of a hash ring's configuration. The only option, `points`, sets each
+        # server's number of virtual nodes, and the checksum already covers those numbers.
         return ()
 
     def _finder(self, names: tuple[str | None, ...], nodes: Mapping[str, Node]) -> Finder:

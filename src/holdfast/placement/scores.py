@@ -36,8 +36,8 @@ LINES = 10
 Within an interval, the logarithm is interpolated linearly. The result is at most 2e-7 too low.
 """
 _MASK = (1 << 64) - 1
-# This module computes log2 by interpolating between the entries of a lookup table. `_REST` is the precision of that
-# interpolation, in bits. Any more would overflow a 64-bit multiplication.
+# The number of fraction bits used to interpolate between two entries of the log2 lookup table. It is limited to keep
+# the arithmetic within 64 bits.
 _REST = BITS - LINES - 11
 
 
@@ -130,8 +130,8 @@ def scores_of(
 ) -> Scores:
     """Return a `Scores` object, which ranks servers for any key by rendezvous hashing.
 
-    The ranking identifies each server by its index in ``names``. None entries in that tuple are skipped. ``nodes``
-    supplies the servers' weights, and ``known`` any hashes of their names that are already computed.
+    Each server is identified by its index in ``names``. Unused indexes hold ``None``. ``nodes`` supplies the servers'
+    weights. ``known`` is a cache that maps server names to their hashes.
     """
     slots = {name: slot for slot, name in enumerate(names) if name is not None}
     return Scores(slots, {name: node.weight for name, node in nodes.items()}, known)

@@ -29,8 +29,8 @@ class PlacementState:
     """
 
     nodes: Mapping[str, Node]
-    # The availability zone of each server, such as ("rack-1",). Empty if zones are not used. A server without a zone
-    # gets a made-up zone to itself, ("of its own", name).
+    # Maps each server's name to its availability zone, as a tuple such as `("rack-1",)`. A server without a zone gets a
+    # unique dummy tuple. The mapping is empty if no server has a zone.
     zones: Mapping[str, tuple[str, ...]]
     sizes: Mapping[tuple[str, ...], int]
     """The number of nodes in each zone."""
@@ -207,8 +207,8 @@ class PlacementView(Lookup):
         for index, node in enumerate(nodes.values()):
             if node.zone is not None:
                 zones[node.zone].append(index)
-        # Availability zones decide which servers get a key's replicas. A zone makes no difference if it contains only
-        # one server, or every server. Leave such zones out, so that equivalent configurations get the same fingerprint.
+        # Ignore availability zones that contain only one server, or every server. They do not affect where replicas go,
+        # so they must not change this configuration's checksum.
         zone_numbers = {
             index: first + 1
             for first, *others in zones.values()

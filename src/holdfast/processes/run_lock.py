@@ -61,11 +61,7 @@ class RunLock:
     ``holders`` is how many commands may run at once, or None for no limit. ``tell`` is called with a message for the
     user if the command has to wait.
 
-    It works like a readers-writer lock, and is built from two locks. Every command first takes the mutex ``lock:NAME``,
-    the same lock that `Client.lock` returns. The fencing token always comes from that mutex.
-
-    - With ``holders=1``, the command keeps the mutex. It waits until nobody holds the semaphore ``shared:NAME``.
-    - Otherwise, the command acquires that semaphore and releases the mutex.
+    With ``holders=1`` it acts like the write side of a readers-writer lock, and otherwise like the read side.
     """
 
     def __init__(
@@ -89,7 +85,11 @@ class RunLock:
         self._client = client
         self._tell = tell
         self._is_alone = holders == 1
+        # Every command first takes the mutex "lock:NAME", the same lock that `Client.lock` returns. It supplies the
+        # fencing token. A command that must run alone keeps the mutex until it ends.
         self._lock = lock_options.mutex(engine, name, {"ttl_s": ttl_s, "payload": b"" if self._is_alone else JOINING})
+        # Commands that may run side by side acquire the semaphore "shared:NAME", and then release the mutex. A command
+        # that must run alone waits until this semaphore has no holders.
         self._share: LockSpec | None = None
         if engine.weighted:
             whole = lock_options.writer(engine, name, {"ttl_s": ttl_s})
@@ -117,8 +117,8 @@ class RunLock:
         """
         share = self._share
         if share is not None and monotonic() >= until and self._claims(share.turnstile):
-            # We want the lock exclusively, but it has shared holders and our time is up. Fail without taking the mutex
-            # `self._lock`. Holding it even briefly could make another process's non-blocking attempt fail.
+            # Others hold the lock and our timeout has expired, so fail right away. Even a brief attempt to acquire it
+            # could make another process's non-blocking attempt fail.
             raise self._not_acquired()
         lease = self._take(self._lock, until)
         try:
@@ -134,8 +134,8 @@ class RunLock:
         """Acquire this lock in shared mode, like a reader of a readers-writer lock, by the deadline ``until``. Return
         the lease and fencing token.
 
-        A mutex keeps writers out during the acquisition. If that mutex is lost midway, a writer may have got in,
-        so back out and return None.
+        A second, exclusive lease keeps writers out during this call. If that lease expires too soon, undo the
+        acquisition and return None.
         """
         assert self._share is not None
         lease = self._take(self._lock, until)
@@ -180,15 +180,15 @@ class RunLock:
             return False
         token, host = os.environ.get("HOLDFAST_TOKEN"), socket.gethostname()
         owners = {claim.owner for claim in self._claims(turnstile) if claim.admitted and str(claim.token) == token}
-        # Matching HOLDFAST_NAME and HOLDFAST_TOKEN do not prove that an ancestor process holds this lock. The leader
-        # election command `holdfast lead` can set the same values. So compare process IDs too.
+        # Check by process ID that the lock's holder is really an ancestor of this process. Inherited environment
+        # variables are no proof, because another command (`holdfast lead`) can set the same ones.
         return not owners.isdisjoint(f"{host}:{pid}" for pid in ancestors())
 
     def _is_busy_only_briefly(self) -> bool:
-        """Return whether the mutex inside this readers-writer lock is about to become free.
+        """Return whether a reader would have to wait only a moment for this readers-writer lock.
 
-        A reader holds the mutex only until it gets shared access. So return True if only readers hold or want the
-        mutex, and nobody is waiting for shared access.
+        Readers enter one at a time, so they can briefly delay each other. The wait is longer if there is a writer, or
+        if the limit on readers is already keeping one waiting.
         """
         assert self._share is not None
         return all(claim.payload == JOINING for claim in self._claims(self._lock.turnstile)) and all(

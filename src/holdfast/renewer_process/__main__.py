@@ -49,8 +49,8 @@ class SharedLease(NamedTuple):
 
     @property
     def due(self) -> float:
-        """The time at which this lease's renewal is overdue. A backup process then renews the
-        lease in place of its holder.
+        """The time at which the lock holder counts as late in renewing this lease. From then on, holdfast's helper
+        process renews the lease for it.
         """
         return self.lease.deadline - trusted_s(self.lease.claim.ttl_s) * (1 - RENEW_SHARE)
 

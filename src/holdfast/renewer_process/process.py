@@ -120,10 +120,10 @@ class RenewerProcess:
         table.write_header(TableHeader(clock.now(), self._used, self._check_s))
 
     def _make_table(self) -> bool:
-        """Make sure that a subprocess is running to renew this client's leases, and that a shared-memory table
-        exists to pass them to it.
+        """Start the subprocess that renews this client's leases, unless it is already running. First create the
+        shared-memory table that lists the leases, if necessary.
 
-        Return whether the table exists.
+        An `OSError` is logged, not raised. Return False if the table could not be created.
         """
         try:
             if self._table is None:

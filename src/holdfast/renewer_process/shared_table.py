@@ -112,7 +112,7 @@ class SharedTable:
     # The following methods are called by the main program, which holds the leases.
 
     def write_header(self, header: TableHeader) -> None:
-        """Write ``header`` at the start of this block of shared memory, for the process that renews leases to read."""
+        """Serialize ``header``, and write it at offset 0 of this shared-memory table."""
         self._write(0, marshal.dumps(tuple(header)))
 
     def write(self, row: int, lease: TableLease) -> None:
@@ -131,7 +131,7 @@ class SharedTable:
         self._write(_start_of(row), b"")
 
     def renewed_until(self, row: int, number: int) -> float:
-        """Return the time until which a background process has renewed a lease, or 0 if it has not renewed it.
+        """Return a lease's new expiry time if a background process has renewed it, or else 0.
 
         ``row`` is the lease's row in this shared-memory table, and ``number`` is the lease's serial number.
         """

@@ -80,10 +80,10 @@ class BlockCanceller:
             self._task.cancel("the lease was lost")
 
     def disarm(self, error: BaseException | None) -> bool:
-        """Stop cancelling the asyncio task when its lease is lost. Call this at the end of the
-        block that the lease protects.
+        """Call this when an asyncio task leaves a block that a lease protects. From then on, losing the lease
+        no longer cancels the task.
 
-        ``error`` is the exception that ended the block, or None. Return True if ``error`` is a cancellation caused
+        ``error`` is the exception that ended the block, or None. Return True if it is a cancellation caused
         solely by the loss of the lease.
         """
         self._armed = False

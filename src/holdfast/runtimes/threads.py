@@ -96,11 +96,11 @@ class ThreadMailbox:
     __slots__ = ("_interrupt", "_queues")
 
     def __init__(self) -> None:
-        # A queue for this thread's notifications, created only when the thread has to wait for a lock. It is wrapped in
-        # a list to make creation thread-safe: racing threads each append a queue, and all use the first.
+        # The notification queue is created lazily, and only the first element of this list is used. Two threads can
+        # thus both append a new queue, and still end up sharing the same one.
         self._queues: list[ThreadQueue[Signal]] = []
-        # A function that wakes this mailbox's thread while it is blocked reading from the lock
-        # server. None at other times.
+        # While a thread is blocked reading notifications from the server, other threads can call this function to wake
+        # it. It is None if no such read is in progress.
         self._interrupt: Callable[[], None] | None = None
 
     @property
@@ -129,8 +129,8 @@ class ThreadMailbox:
         """Wait for this thread's next notification from the lock server, and return it. Return None
         after ``timeout_s`` seconds.
 
-        ``reading`` is the connection that all threads share. If no other waiting thread is reading from it, this thread
-        reads and forwards everyone's notifications while it waits.
+        All threads share one connection, passed as ``reading``. One waiting thread at a time listens on it, and
+        forwards notifications to the others.
         """
         try:
             try:
@@ -153,10 +153,10 @@ class ThreadMailbox:
 
 
 class _Background(threading.Thread):
-    """A background thread started by holdfast.
+    """A marker class for holdfast's own background threads.
 
-    The subclass only serves to tell such threads from the application's own. Unlike those, they never take over reading
-    from the lock server while they wait.
+    An application thread that waits for a lock may be borrowed to receive the server's messages for all threads.
+    Background threads are never borrowed.
     """
 
 

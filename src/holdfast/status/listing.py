@@ -97,11 +97,11 @@ def _added(totals: LockTotals, locks: Iterable[Listed], sign: int) -> LockTotals
 
 
 def _missed_partition_locks(fleet: Sequence[Turnstile], prefix: str) -> Iterator[Turnstile]:
-    """Yield the locks that a search by name ``prefix`` has missed, although they belong to one
-    of its results, ``fleet``.
+    """Yield the per-partition locks that a search for the name ``prefix`` has missed. ``fleet`` is
+    the list of search results.
 
-    For example, the prefix "partitions:jobs" finds a workload that is split into partitions. It misses the lock of each
-    partition, because those have names like ``partition:jobs/0``.
+    For example, a search for "partitions:jobs" finds a partitioned workload. Its locks have a different prefix, as in
+    "partition:jobs/0", so they must be added separately.
     """
     for one in fleet:
         if one.kind == "partitions" and not is_named(partition_turnstile(one.name, 0).address, prefix):

@@ -26,12 +26,13 @@ class MemberStatus:
 class LeaseLengths:
     """Estimates the TTLs of other clients' leases, since servers report only how much time a lease has left.
 
-    The estimate is the longest remaining time ever seen for the lease. That can be too low until a renewal has been
-    seen. Until then, the leases of the holder's peers count too, since they probably have the same TTL.
+    The estimate is the longest remaining time ever seen for the lease. Before a renewal has been seen, that may be too
+    low. It is then raised to match the other leases in the same cluster, which probably have the same TTL.
     """
 
     def __init__(self, shows_renewals: bool = True) -> None:
-        # True if this lock server's reports show when a lease is renewed: the lease's remaining time goes up.
+        # True if renewals can be detected by polling the server, because a lease's remaining
+        # time jumps up after each one.
         self._shows_renewals = shows_renewals
         # Maps each lease's id to two remaining times: the longest seen so far, and the latest.
         self._seen: dict[str, tuple[float, float]] = {}
@@ -61,7 +62,7 @@ class LeaseLengths:
         return longest if claim.id in self._renewed else max(longest, beside_s)
 
     def keep(self, ids: set[str]) -> None:
-        """Forget what has been observed about all leases except those whose IDs are in ``ids``."""
+        """Discard this object's cached data for all leases whose IDs are not in ``ids``."""
         self._seen = {id: seen for id, seen in self._seen.items() if id in ids}
         self._renewed &= ids
 

@@ -123,9 +123,9 @@ async def gather(
 ) -> Overview:
     """Fetch a status report on the server's locks, leader elections, process groups and partitioned workloads.
 
-    - ``prefix`` filters by name: both "night" and "election:night" match ``election:nightly``. A full ``kind:name``
-      also finds an election or workload that has no members.
-    - ``lengths`` collects observations of leases, to spot late renewals. Pass the same object to repeated calls.
+    - ``prefix`` filters by name. Both "night" and "election:night" match "election:nightly". Give the full name to
+      include an election or workload even if no process is using it.
+    - ``lengths`` estimates lease TTLs, to spot late renewals. Reuse it across calls for better estimates.
     - ``patience_s`` is the timeout of each request, by default the client's own. Exceeding it raises `Unavailable`.
     - ``most`` limits the number of locks. Those with the most waiters are kept.
     """
@@ -139,10 +139,11 @@ async def look_at(
     lengths: LeaseLengths | None = None,
     patience_s: float | None = None,
 ) -> Overview:
-    """Fetch a status report on the locks and leader elections in ``found``, the result of a search for ``prefix``.
+    """Fetch a status report on a list of locks and leader elections. ``found`` is that list, as `find` returned
+    it for the name ``prefix``.
 
-    ``lengths`` collects observations of leases, to spot late renewals. Pass the same object to repeated calls.
-    ``patience_s`` is the timeout of each request.
+    ``lengths`` estimates lease TTLs, to spot late renewals. Reuse it across calls for better estimates. ``patience_s``
+    is the timeout of each request.
     """
     turnstiles = sorted([*found.fleet, *(one.turnstile for one in found.locks)], key=lambda one: one.address)
     snapshots = await look_at_turnstiles(session, turnstiles, patience_s)

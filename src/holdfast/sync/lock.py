@@ -63,8 +63,8 @@ class Lock:
     def _acquire(self, session: Session, timeout_s: float | None, block: Lock | None = None) -> Lease:
         """Wait for the lock, and return its lease.
 
-        An ``with`` statement passes its lock object as ``block``. That lets the statement find the right
-        lease to release when it ends.
+        For ``with my_lock:``, ``block`` is ``my_lock``. It is saved with the lease, so that ``__exit__``
+        knows which lease to release.
         """
         spec = self._spec
         lease: Lease | None = session.held_leases.top(spec.key) if spec.reentrant else None
@@ -72,8 +72,8 @@ class Lock:
             waits_s = spec.timeout_s if timeout_s is None else timeout_s
             strategy = spec.strategy
             if session.held_leases.any_held():
-                # The caller may already hold this very lock. If so, this call raises an error where waiting would
-                # deadlock. Otherwise it returns a safe way to wait.
+                # The caller already holds a lock, possibly this one. `strategy_for` raises an error if the caller would
+                # end up waiting for itself.
                 strategy = leases.strategy_for(session, spec, waits_s, in_block=block is not None)
             if spec.sticky:
                 use = StickyUse()

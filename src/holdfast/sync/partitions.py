@@ -201,8 +201,9 @@ class PartitionLease(Lease):
         self._share.report_load(self.partition, self._claim_state, load)
 
     def _open(self) -> cells.CellOpening:
-        """Return the handle through which this worker saves checkpoints for its part of the work. The first call asks
-        the server for write access.
+        """Return a handle for writing this worker's checkpoints to the server.
+
+        The first call opens the stored checkpoint for writing. Later calls return the same handle.
         """
         self._session.refuse_fork()
         if self._opened is None:

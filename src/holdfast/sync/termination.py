@@ -51,18 +51,18 @@ class ReleasingDefault(int):
             signal.raise_signal(signum)
 
     def __del__(self) -> None:
-        # This object is holdfast's SIGTERM handler, so it is garbage-collected when the program replaces it with its
-        # own. `_follow` reinstalls holdfast's handler if the program later removes the replacement.
+        # This SIGTERM handler is being destroyed, so the program has replaced it with its own. Arrange to reinstall it
+        # when the program removes that replacement.
         _follow(_signal.getsignal(signal.SIGTERM))
 
 
 def watch(engine: Capabilities, session: Session | None = None) -> None:
-    """Make sure that SIGTERM releases the locks held through ``session``, a client's link to the lock backend.
+    """Install a SIGTERM handler that releases locks. If a client's ``session`` is given, add its locks to those
+    that the handler releases.
 
-    Without ``session``, only install the signal handler. A client does that when it is created, because only the
-    main thread may install one.
+    Only the main thread can install a handler, so clients also call this early, before they have a session.
 
-    Do nothing if the backend, described by ``engine``, notices dead processes by itself.
+    Do nothing if the lock backend ``engine`` detects dead processes by itself.
     """
     if engine.scope != "fleet":
         return
@@ -74,8 +74,8 @@ def watch(engine: Capabilities, session: Session | None = None) -> None:
 def _install(_: object = None) -> None:
     """Install a SIGTERM handler that releases this process's locks before it exits.
 
-    If the program has its own handler, postpone this until that handler is removed. This function then runs again as a
-    `weakref` callback, which is why it takes an unused argument.
+    If the program has its own handler, leave it in place, and try again once it is removed. The unused argument lets
+    this function serve as a `weakref` callback.
     """
     if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
         _follow(_signal.getsignal(signal.SIGTERM))
@@ -91,16 +91,15 @@ _followed: weakref.ref[Any] | None = None
 
 
 def _follow(handler: Any) -> None:
-    """Install holdfast's SIGTERM handler later, once the program has removed its own ``handler``. Python has no hook
-    for that, so wait for ``handler`` to be garbage-collected.
+    """Arrange to install holdfast's SIGTERM handler once the program has removed its own ``handler``.
 
-    For example, uvicorn catches SIGTERM, removes its handler, and sends itself SIGTERM again. Holdfast must catch that
-    second signal to release its locks.
+    For example, uvicorn removes its handler during shutdown, and then kills itself with SIGTERM. Holdfast needs to
+    release its locks at that point.
     """
     global _followed  # noqa: PLW0603
     if callable(handler) and not isinstance(handler, ReleasingDefault):
-        # Call `_install` when the program's own signal handler is garbage-collected. A built-in function may raise
-        # TypeError here, but it would never be collected anyway.
+        # Python has no hook for the removal of a signal handler, so use its garbage collection as the cue to install
+        # holdfast's own. Some built-ins allow no weak references (TypeError), but those are never collected anyway.
         with contextlib.suppress(TypeError):
             _followed = weakref.ref(handler, _install)
 

@@ -42,11 +42,11 @@ class BlockedThreads:
         self._places: weakref.WeakKeyDictionary[threading.Thread, _Place] = weakref.WeakKeyDictionary()
 
     def has(self, thread: threading.Thread, frame: FrameType | None) -> bool:
-        """Sample ``thread`` at its current stack ``frame``, and return whether a test's simulated
-        clock can stop waiting for it.
+        """Return whether ``thread`` counts as blocked, so that a test's simulated clock may advance. ``frame`` is the
+        thread's current stack frame.
 
-        That is so once `LOOKS` samples have found the thread asleep at the same instruction. It is also so after the
-        thread has run for `RUNS_S` real seconds, so that a busy loop cannot hang the test.
+        A thread counts as blocked once several calls have found it asleep at the same instruction. A busy thread also
+        counts after `RUNS_S` real seconds, so that it cannot hang the test.
         """
         instruction = frame and (frame.f_code, frame.f_lasti)
         place = self._places.get(thread)

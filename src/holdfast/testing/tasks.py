@@ -60,8 +60,8 @@ class AsyncClock:
     The clock also moves by itself in two cases:
 
     - Holdfast sleeps before retrying a request.
-    - A task has waited with a timeout for one real second. The clock then skips ahead until that wait ends, firing any
-      earlier timers in order.
+    - A task is in a wait that has a timeout, and one second of real time has passed. The clock then skips ahead until
+      that wait ends, firing any earlier timers in order.
     """
 
     def __init__(self) -> None:
@@ -99,9 +99,8 @@ class AsyncClock:
     # The following methods are called by the client's runtime, not by tests.
 
     def use(self) -> None:
-        """Tell this simulated clock that an asyncio task has just made a holdfast call, and so is still active.
-
-        The clock advances only after several iterations of the event loop have passed without such activity.
+        """Tell the test's simulated clock that an asyncio task is still busy. The clock advances only once
+        all tasks have gone quiet.
         """
         self._steps += 1
 

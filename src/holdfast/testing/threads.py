@@ -111,8 +111,8 @@ class Clock:
     # The following methods are called by the simulated client, not by tests.
 
     def use(self) -> None:
-        """Tell this simulated clock that the current thread makes holdfast calls. From then on, the clock waits for the
-        thread to block before it advances.
+        """Register the current thread with the test's simulated clock. Simulated time advances only while all
+        registered threads are blocked.
         """
         self._users.add(threading.current_thread())
 
@@ -140,11 +140,10 @@ class Clock:
 
     @contextlib.contextmanager
     def joining(self) -> Generator[FakeThreadMailbox]:
-        """Return a context manager that lets a test's simulated clock advance while the calling thread
-        waits for a worker thread.
+        """Return a context manager for joining a worker thread in a test that runs on a simulated clock.
 
-        The worker reports its progress on the yielded object: ``begin_wait()`` means "started", and ``post()`` means
-        "finished". In between, the clock does not wait for the calling thread.
+        The worker must call ``begin_wait()`` on the yielded object when it starts, and ``post()`` when it ends. In
+        between, the joining thread counts as idle, so simulated time can advance.
         """
         mailbox = FakeThreadMailbox(self.changed)
         mailbox.post(Signal(model.NUDGE))
@@ -369,7 +368,7 @@ class FakeClient(sync.Client):
     def lose(self, lease: LeaseBase) -> None:
         """Simulate the loss of a lock: the holder of ``lease`` loses it, as if evicted by the server.
 
-        ``lease.lose()`` does the same, but type checkers reject that call. Use this method in type-checked tests.
+        ``lease.lose()`` does the same. But that method is added at run time, so type checkers do not know it.
         """
         take_away(lease)
 

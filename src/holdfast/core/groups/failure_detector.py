@@ -158,8 +158,8 @@ class HeartbeatHistory:
             longest_s = self.detector.silence_s(self._threshold)
             self.detector.learn(min(max(interval_s, 0.0), longest_s))
         else:
-            # The monitored process has not renewed its lease, so `end` is just another measurement of the same expiry
-            # time. Network delay makes such measurements too late, so the earliest is the most accurate.
+            # We saw no renewal, so the lease's expiry time has not changed. Keep our earliest estimate of that time,
+            # because network delay only ever makes an estimate too late.
             self.renewed_until = min(self.renewed_until, end)
 
     @property
@@ -173,8 +173,8 @@ class HeartbeatHistory:
 
         At 3, only one healthy process in 1000 would be silent for this long.
         """
-        # The result changes only when the server is polled, because that is when `silent_s`, the time since the
-        # last heartbeat, is measured.
+        # `silent_s` is the time since the monitored process's last heartbeat. It is updated only when we poll the
+        # server, so the suspicion level stays constant between polls.
         return self.detector.phi(self.silent_s)
 
     @property

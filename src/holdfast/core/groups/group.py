@@ -44,10 +44,10 @@ def group_turnstile(engine: Capabilities, name: str) -> Turnstile:
 def new_member(
     session: Session, turnstile: Turnstile, payload: bytes, ttl_s: float | None, mailbox: Mailbox | None = None
 ) -> ClaimState:
-    """Prepare this process to join a group of processes, and return the object that will track its membership. Nothing
+    """Create the object that tracks this process's membership in a group of processes. Nothing
     is sent to the server yet.
 
-    A group is a lock that all its members hold at once; ``turnstile`` is that lock.
+    ``turnstile`` identifies the group. To join it, pass the result to `join`.
     """
     check_payload(payload)
     ttl_s = ttl_of(session.engine.capabilities, ttl_s)
@@ -58,8 +58,8 @@ async def join(session: Session, claim_state: ClaimState) -> None:
     """Join a group of processes, and wait for the server's confirmation."""
     try:
         while (await session.enter(claim_state, nowait=False)).state is not State.ADMITTED:
-            # Any other state means that the new membership expired before the server's reply arrived. Loop,
-            # and send the request again.
+            # Joining a group never has to wait. So if we were not admitted, our lease expired before the
+            # server's reply arrived. Try again.
             pass
         session.mark_held(claim_state)
     except BaseException:
@@ -99,8 +99,9 @@ class HealthCheck:
     def __init__(self, session: Session, turnstile: Turnstile, threshold: float) -> None:
         self._session = session
         self._turnstile = turnstile
-        # We detect failed processes by watching them renew their leases. Backends such as ZooKeeper have sessions
-        # instead, so there are no renewals to watch. Only those backends set `ttl_s`.
+        # Lease renewals serve as heartbeats, but not every backend has them. For example, ZooKeeper keeps
+        # all of a client's leases alive through one session. On such backends, `ttl_s` is the session
+        # timeout; elsewhere it is None.
         shows_renewals = session.engine.capabilities.ttl_s is None
         self._roster = Roster(check_threshold(threshold), shows_renewals)
         self._watch = Watch(session, turnstile, self._list)

@@ -36,13 +36,14 @@ async def release_unused(lease: LeaseBase) -> None:
 
     This is the cleanup after a failed attempt to acquire two locks together.
     """
-    # The `0.0` below means that we wait for only one attempt to release the lock. Any retries happen in the background.
+    # Try once to release the lock, and spend 0.0 seconds on retries. If that attempt fails, the client
+    # retries in the background.
     claim_state = lease._claim_state  # pyright: ignore[reportPrivateUsage]
     if type(claim_state) is ClaimState:
         await lease._session.undo(claim_state, 0.0)  # pyright: ignore[reportPrivateUsage]
     else:
-        # This lock has `sticky=True`, so releasing it normally needs no round trip to the server. A plain
-        # `release()` is therefore fast enough.
+        # This lock has `sticky=True`, so the client keeps its lease for reuse. `release()` then normally returns at
+        # once, without contacting the server.
         with contextlib.suppress(HoldfastError):
             await resolve(lease.release())  # type: ignore[attr-defined]
 
@@ -74,7 +75,9 @@ class ForeignLease(Protocol):
         ...
 
     async def undo(self) -> None:
-        """Clean up after a failed or interrupted call, by releasing the third-party lock that this adapter wraps."""
+        """Release this lock as cleanup, after an attempt to acquire it together with a holdfast lock has
+        failed or been interrupted.
+        """
         ...
 
 
@@ -138,8 +141,9 @@ async def acquire(
         await _undo(session, old, lease)
         if lease is None:
             return None
-        # The first of our two locks, `old`, expired while we waited for the second. We have released both, because
-        # another client may now hold the first and be waiting for the second. Start over.
+        # This loop needs two locks at once, but the lock `old` expired while we waited for the lock `new`.
+        # Another client may now hold `old` and be waiting for `new`. We have released both to avoid a
+        # deadlock, and now try again.
 
 
 def last(session: Session, spec: LockSpec) -> PairedLease | None:
@@ -153,14 +157,11 @@ def last(session: Session, spec: LockSpec) -> PairedLease | None:
 
 
 def pop(session: Session, spec: LockSpec, block: object = None) -> PairedLease:
-    """Remove a pair of locks from the current thread's or task's list of held locks. Return the
-    pair without releasing it.
+    """Record that the current thread or task no longer holds a ``Both(old, new)`` pair of locks. Return the pair,
+    which the caller must release.
 
-    An application that is migrating to holdfast takes locks in pairs: its previous library's lock, and
-    the holdfast lock ``spec``.
-
-    By default, the latest pair is removed. When ``with x:`` exits, pass ``block=x`` to remove that statement's pair.
-    Raises `Misuse` if there is none.
+    ``spec`` identifies the lock ``new``. ``block`` is ``x`` at the end of ``with x:``, and None for a call of
+    ``release()``. Raises `Misuse` if the pair is not held.
     """
     try:
         pair: PairedLease = session.held_leases.pop(_key(spec), block)[0]
@@ -208,10 +209,11 @@ async def _release_old(pair: PairedLease, error: BaseException | None) -> None:
 
 
 async def _undo(session: Session, old: ForeignLease, lease: Any) -> None:
-    """Roll back a failed attempt to acquire two locks together, even if the caller is interrupted.
+    """Release both locks after a failed attempt to acquire them together. Ctrl-C or a cancellation
+    does not stop this cleanup.
 
-    An application takes both locks while it migrates to holdfast. ``old`` is its previous library's lock. ``lease`` is
-    the holdfast lease, or None if none was acquired.
+    ``old`` is a lock from another library. ``lease`` is the lease on a holdfast lock, or None if
+    that lock was not acquired.
     """
     begun = False
 

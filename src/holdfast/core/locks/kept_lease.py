@@ -103,8 +103,8 @@ class KeptLease:
     Only locks with ``sticky=True`` do this. The client gives up the lease when another client wants the lock.
     """
 
-    # All threads and tasks of a client share one lease per sticky lock. They take turns: `user` holds the lock now, and
-    # the others wait in `queue`.
+    # The threads and tasks of one client take turns using a single lease on the lock. `user` is the one whose turn it
+    # is, and the others wait in `queue`.
 
     __slots__ = ("_forget", "_session", "batch_s", "claim_state", "key", "queue", "user", "was_kept", "yield_at")
 
@@ -119,8 +119,8 @@ class KeptLease:
         self._forget = forget
         self.key = key
         self.batch_s = 0.0
-        # This tracks the lock's lease, which the client reuses across acquisitions to save round trips. It is set when
-        # the lease is requested, before the server has granted it.
+        # The client's current lease on the lock, or None. A lease that has been requested but not yet
+        # granted is also stored here.
         self.claim_state: ClaimState | None = None
         self.user: StickyUse | None = None
         self.queue: deque[StickyUse] = deque()
@@ -137,8 +137,8 @@ class KeptLease:
         with self._session.mutex:
             self.claim_state, claim_state.observer = claim_state, self
         if claim_state.wanted:
-            # Another client was already waiting for the lock before this object was registered as `observer`. Call the
-            # handler for that missed event now.
+            # Another client started to wait for the lock before we registered our callback, `on_wanted`. We missed that
+            # notification, so run the callback now.
             self.on_wanted(claim_state)
 
     def drop(self) -> None:
@@ -165,10 +165,10 @@ class KeptLease:
             user.abandoned_watch.on_wanted(claim_state)
 
     def may_release(self, claim_state: ClaimState) -> bool:
-        """Return whether the caller should now release an idle lock on the server, so that other clients can have it.
+        """Decide whether to give up a lock that the client has kept holding between uses. ``claim_state`` is its lease.
 
-        The answer is False before the time ``self.yield_at``, and while a thread or task is using the lock. If it is
-        True, this object also forgets the lock's lease, ``claim_state``.
+        Return False if the lock is in use, or if its scheduled release time has not come. Otherwise forget the lease
+        and return True; the caller must then release it on the server.
         """
         with self._session.mutex:
             claim_state.release_at = NEVER_S
@@ -182,10 +182,9 @@ class KeptLease:
             return True
 
     def on_ended(self, claim_state: ClaimState) -> None:
-        """Handle the end of a lock's lease, which ``claim_state`` tracks.
+        """Remove the lease ``claim_state`` from the client's cache, because it has been released or lost.
 
-        The client was keeping that lease to speed up later acquisitions. The next one must now get a
-        new lease from the server.
+        The next thread or task that wants the lock must get a new lease from the server.
         """
         with self._session.mutex:
             if self.claim_state is claim_state:
@@ -195,18 +194,19 @@ class KeptLease:
     # it on the server in between.
 
     def end_use(self, use: StickyUse) -> ClaimState | None:
-        """Record that a thread or task has finished with the lock. ``use`` represents its acquisition.
+        """Handle a thread's or task's release of a lock whose lease the client caches for reuse. ``use`` identifies the
+        acquisition that is ending.
 
-        Normally the client stays the lock's holder on the server, to speed up the next acquisition, and None is
-        returned. Otherwise return the lease that the caller must release on the server.
+        Return None if the lease stays cached. Return the lease if the caller must release it on the server, for example
+        because another client is waiting.
         """
         with self._session.mutex:
             claim_state = use.claim_state
             if use.over:
                 return None
             if self.user is not use or claim_state.ended:
-                # The lock's lease has ended, or this thread or task no longer holds the lock. Let the caller release
-                # the lease on the server, which raises `LeaseLost` if it was lost.
+                # The lease cannot be kept for reuse: it has ended, or is no longer this caller's. Return it, so that
+                # the caller goes through a normal release. That step raises `LeaseLost` if the lease was lost.
                 return claim_state
             now = self._session.runtime.now()
             if self.claim_state is not claim_state or now >= self.yield_at or claim_state.is_over(now):
@@ -215,8 +215,8 @@ class KeptLease:
             claim_state.hold_until = NEVER_S
             if claim_state.on_lost:
                 claim_state.on_lost = []
-            # Stop reporting this lease's events to the current holder's monitoring object, `life`. Do that first,
-            # because the next line may pass the lease to another thread or task.
+            # Stop tracing events for the acquisition that is ending; `life` is its tracer. Do this first, because the
+            # next line may give the same lease to another thread or task.
             claim_state.life = None
             self._pass_on(claim_state)
             use.over = "released"
@@ -227,16 +227,16 @@ class KeptLease:
         return None
 
     def cancel_use(self, use: StickyUse) -> ClaimState | None:
-        """Cancel a thread's or task's attempt to acquire the lock. ``use`` represents that attempt.
+        """Cancel one thread's or task's attempt to acquire the lock. ``use`` identifies the attempt.
 
-        Return the lease or pending lock request that the caller must now release on the
-        server, or None if there is none.
+        The server may already have queued or granted its lock request. Return that request if the caller must
+        withdraw it, and None otherwise.
         """
         with self._session.mutex:
             if self.user is use:
                 claim_state = self.claim_state
-                # `self.claim_state` is None while the lock's lease is being renewed or released. The lease must still
-                # be cleaned up, so get it from `use`, the attempt that we are cancelling.
+                # The cancelled `acquire()` call may have been in the middle of renewing or releasing a lease. It has
+                # then moved that lease from `self.claim_state` to `use.claim_state`, so look there too.
                 unkept = getattr(use, "claim_state", None) if claim_state is None else None
                 if unkept is not None or (claim_state is not None and (claim_state.ended or not claim_state.admitted)):
                     self._pass_on(None)
@@ -249,11 +249,10 @@ class KeptLease:
             return None
 
     def _pass_on(self, claim_state: ClaimState | None) -> None:
-        """Give the lock to the next waiting thread or task of this client. If none is waiting,
-        keep the lock for later use.
+        """Give the lock to the next thread or task of this client that is waiting for it, if any.
 
-        ``claim_state`` is the lock's lease, which the next holder reuses. Pass None to make it get a
-        new lease from the server.
+        ``claim_state`` is a lease that stays held on the server, for the next holder to reuse. If it is None, the next
+        holder must get a new lease.
         """
         if claim_state is None:
             self.drop()
@@ -271,17 +270,17 @@ class KeptLease:
         elif self.yield_at < NEVER_S:
             self.schedule_release(claim_state)
         elif claim_state.renews and not self.was_kept:
-            # The lock is now idle, and this client will hold it only until another client wants it. Renew the lease now
-            # to find out whether one does: some backends say so only in the reply to a renewal.
+            # No thread or task needs the lock now, but we keep its lease for reuse until another client asks for the
+            # lock. Some backends report waiting clients only when a lease is renewed, so renew it now.
             self.was_kept = True
             claim_state.due = min(claim_state.due, self._session.runtime.now())
             self._session.renewer.reschedule(claim_state)
 
     def schedule_release(self, claim_state: ClaimState) -> None:
-        """Schedule an idle lock to be released in the background, so that other clients can have it.
+        """Schedule a background release of the lease ``claim_state``, so that a waiting client gets the lock.
 
-        ``claim_state`` is the lock's lease. The release is due at the time ``self.yield_at``, and is skipped if a
-        thread or task is using the lock then.
+        This client has kept the lease between uses to save round trips. The release is skipped if the lock is
+        in use again when it is due.
         """
         claim_state.release_at = self.yield_at
         self._session.renewer.reschedule(claim_state)

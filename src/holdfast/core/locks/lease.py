@@ -22,8 +22,8 @@ LeaseState = Literal["HELD", "UNSURE", "LOST", "RELEASED"]
 
 def new_claim_state(session: Session, spec: LockSpec) -> ClaimState:
     """Create the object that tracks one attempt to acquire a lock. Nothing is sent to the server yet."""
-    # Wrap the result in a `Lease` object before asking the server for the lock. If Ctrl-C then aborts `acquire()`,
-    # garbage collection of that object releases the lock, which would otherwise leak.
+    # Callers must put the returned object into a `Lease` before they contact the server. If Ctrl-C then interrupts
+    # them, the `Lease` is garbage-collected, and that releases the lock.
     return session.new_claim_state(spec.turnstile, spec.weight, spec.ttl_s, spec.renew, spec.max_hold_s, spec.payload)
 
 
@@ -70,13 +70,12 @@ async def try_acquire(session: Session, claim_state: ClaimState) -> bool:
 
 
 def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[Any, bool]:
-    """Remove the lock ``spec`` from the list of locks that the current thread or task holds.
+    """Record that the current thread or task is releasing the lock ``spec`` once. Nothing is sent to the server.
 
-    When ``with some_lock:`` exits, pass ``block=some_lock`` to remove that statement's entry. By default, the latest
-    entry is removed. Raises `Misuse` if there is none.
+    ``block`` is ``x`` at the end of ``with x:``, and None for a call of ``release()``. Raises
+    `Misuse` if the lock is not held.
 
-    Return ``(lease, must_release)``. ``must_release`` is False if the lease needs no release, for example because a
-    reentrant lock is still held.
+    Return ``(lease, must_release)``. The flag is False if, for example, an outer block still holds a reentrant lock.
     """
     try:
         return session.held_leases.pop(spec.key, block)
@@ -90,8 +89,8 @@ def pop_held(session: Session, spec: LockSpec, block: object = None) -> tuple[An
 def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, in_block: bool) -> Strategy:
     """Choose how to wait for the lock ``spec``, for example by queueing or by polling.
 
-    If the caller already holds the lock and waiting would deadlock, raise an error at once. It is `AcquireTimeout` for
-    ``acquire()`` with a timeout, and `Misuse` in all other cases, including ``with`` statements.
+    Raises `Misuse` if the caller already holds the lock and would deadlock. If the caller is ``acquire()`` with a
+    timeout, the error is `AcquireTimeout` instead.
     """
     held = session.held_leases
     own = held.leases(spec.key)
@@ -99,8 +98,8 @@ def strategy_for(session: Session, spec: LockSpec, timeout_s: float | None, *, i
     if not own and not other_side:
         return spec.strategy
     check_timeout(timeout_s)
-    # This thread or task already holds the lock, so waiting for it would normally deadlock. But a lease that is not
-    # renewed, or has a maximum hold time, will expire and so end the wait.
+    # The caller is about to wait for a lock that it already holds. Allow that if its lease will expire by itself,
+    # because the wait then ends. That is so if renewal is off, or a maximum hold time is set.
     if not in_block and any(lease._ends_by_itself for lease in [*own, *other_side]):  # pyright: ignore[reportPrivateUsage]
         return spec.strategy
     if other_side and spec.weight == 1:
@@ -128,8 +127,8 @@ class _ReadAgain:
     the writer would wait for each other.
     """
 
-    # Do not queue for this read-write lock. A writer in the queue would be waiting for the read lock that the caller
-    # already holds, so queueing behind it would deadlock.
+    # The caller holds a read lock, and is acquiring it a second time. Use `nowait=True`: queueing behind a writer would
+    # deadlock, because that writer is waiting for the caller.
 
     async def take(self, session: Session, claim_state: ClaimState, deadline: float) -> None:
         if (await session.enter(claim_state, nowait=True, give_up_at=deadline)).state is not State.ADMITTED:
@@ -156,12 +155,13 @@ def claim_state_of(session: Session, lease: LeaseBase) -> ClaimState:
 
 
 def hand_out(lease: L) -> L:
-    """Prepare ``lease`` to be given to the application, and return it.
+    """Turn off the automatic release of ``lease`` on garbage collection, and return the lease.
 
-    During ``acquire()``, garbage collection of the lease object releases the lock, in case the call is interrupted.
-    This function turns that off, because the application need not keep the object.
+    That automatic release only guards against an interrupted ``acquire()``. Once the application has the lock, it stays
+    held even if the lease object is discarded.
     """
-    # Drop the weak reference `handle`, so that garbage collection of `lease` no longer releases the lock.
+    # `handle` is a weak reference to `lease`, with a callback that releases the lock when `lease` is garbage-collected.
+    # Discarding the reference cancels that callback.
     lease._claim_state.handle = None  # pyright: ignore[reportPrivateUsage]
     return lease
 
@@ -182,9 +182,7 @@ class LeaseBase(OneInProcess):
 
     @property
     def name(self) -> str:
-        """The name of the lock that this lease holds. A lease can also be for a group, an election or a partition of a
-        workload, and then has that name.
-        """
+        """The name of the lock, election, group or partition that this lease is for."""
         return self._claim_state.turnstile.name
 
     @property
@@ -305,8 +303,8 @@ async def detach(session: Session, claim_state: ClaimState) -> str:
     try:
         status = await session.renew_one(claim_state)
     except BaseException:
-        # The lease could not be transferred to another process, so this process keeps it. Put back our address for
-        # notifications, `inbox`. The next renewal sends it to the server.
+        # The request failed, so this process keeps the lease and still needs the server's notifications about it.
+        # Restore `inbox`, the address for those notifications. The next renewal sends it to the server.
         claim_state.claim = claim_state.claim._replace(inbox=inbox)
         if session.renewer.helper is not None:
             session.renewer.helper.add(claim_state)

@@ -40,11 +40,10 @@ class StickyLeases:
         self._kept: dict[str, KeptLease] = {}
 
     def reuse(self, use: StickyUse, spec: LockSpec) -> bool:
-        """Try to acquire the lock ``spec`` without a round trip, by reusing the lease from this
-        client's previous acquisition.
+        """Try to acquire the lock ``spec`` from the client's cache of leases, without contacting the server.
 
-        Return True on success. Return False if that lease is gone, in use or about to expire, or if a waiting client is
-        due to get the lock. ``use`` is a blank record of the acquisition, which this method fills in.
+        On success, store the lease in ``use`` and return True. Return False if the cached lease is missing, in use,
+        about to expire, or due to be released for another client.
         """
         with self.session.mutex:
             kept = self._kept.get(spec.key)
@@ -65,10 +64,10 @@ class StickyLeases:
         return True
 
     async def acquire(self, use: StickyUse, spec: LockSpec, timeout_s: float | None) -> None:
-        """Acquire a lock, reusing the lease from this client's previous acquisition if it still has that lease.
+        """Acquire the lock ``spec``, and store its lease in ``use``.
 
-        The caller first waits for the client's other threads or tasks to finish with the lock. ``spec`` gives the
-        lock's name and options. ``use`` is a blank record of the acquisition, which this method fills in.
+        First wait until no other thread or task of this client is using the lock. Then take the client's cached lease
+        if it is usable, or get a new one from the server.
 
         Raises `AcquireTimeout`, `Unavailable` or `Misuse`.
         """
@@ -133,8 +132,8 @@ class StickyLeases:
                 )
 
     def _is_user(self, use: StickyUse) -> bool:
-        # `user` says which thread or task holds the lock. The previous holder wakes the next one just before it updates
-        # `user`. Taking the mutex makes us wait for that update.
+        # The thread that hands us the lock wakes us first, and sets `user` to the new holder afterwards. It holds
+        # `mutex` during both steps. Without `mutex`, we could read `user` too early.
         with self.session.mutex:
             return use.kept_lease.user is use
 
@@ -175,8 +174,8 @@ class StickyLeases:
         claim_state = leases.new_claim_state(self.session, spec)
         use.claim_state, claim_state.life = claim_state, use.life
         use.kept_lease.batch_s = spec.batch_s or 0.0
-        # Save `claim_state`, which tracks our lock request, in `kept_lease` before the request is sent. If Ctrl-C then
-        # interrupts us, the cleanup can find the request and release the lock.
+        # Remember the lock request before it is sent. The server may grant it just as Ctrl-C interrupts us, and we must
+        # then be able to release the lock.
         use.kept_lease.keep(claim_state)
         with self.session.mutex:
             if len(self._kept) > MOST_KEPT:
@@ -255,8 +254,8 @@ class StickyBase(LeaseBase):
             return
         use.is_ending = True
         if not hasattr(use, "claim_state"):
-            # The caller never got the lock, but its request may still be queued, for example after Ctrl-C. `orphan` has
-            # that request cancelled in the background.
+            # `acquire()` was interrupted before it got the lock, for example by Ctrl-C. The caller may still be in the
+            # lock's queue, so schedule a background call that removes it.
             orphan(None, functools.partial(use.kept_lease.cancel_use, use))
         elif not use.claim_state.ended:
             orphan(use.claim_state, functools.partial(use.kept_lease.end_use, use))

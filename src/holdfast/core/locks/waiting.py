@@ -63,9 +63,9 @@ class Queue:
             # If the client was not yet listening for notifications when it joined the queue, it may have missed "lock
             # granted". Ask the server for the current status.
             status = await session.renew_one(claim_state, deadline)
-        # `trusts` says whether to believe a "lock granted" notification without asking the server. We do
-        # not if a request got no reply and was resent. The notification could then be for the first
-        # copy, which may have expired.
+        # Normally we trust a "lock granted" notification without checking with the server. But if a request went
+        # unanswered (`unknown`), its retry may have queued us a second time. The notification could then be about our
+        # first, expired place in the queue.
         trusts = not claim_state.unknown
         while status.state is not State.ADMITTED:
             if status.state is not State.WAITING:

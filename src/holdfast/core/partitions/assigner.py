@@ -80,8 +80,8 @@ class Assigner(PartitionObserver):
     joins or leaves the group.
     """
 
-    # Every process in the group runs an `Assigner`. When a process joins or leaves, the oldest one redistributes the
-    # work. The younger ones wait longer, and step in only if that has not happened.
+    # Every worker process runs an `Assigner`, but they do not all act at once. The worker that joined first reassigns
+    # the work. The others are backups, and act after a delay if it has not done so.
 
     def __init__(self, session: Session, group: Turnstile, ttl_s: float, mailbox: Mailbox) -> None:
         super().__init__(session, group, mailbox)
@@ -89,10 +89,10 @@ class Assigner(PartitionObserver):
         self._ttl_s = ttl_s if engine.ttl_s is not None else max(engine.min_ttl_s, min(ttl_s, LOCK_TTL_S))
 
     def act_at(self) -> float:
-        """Return the time at which this process should next redistribute a shared workload, or check that moved work
-        has reached its new owners.
+        """Return the time at which to call the method `act` next.
 
-        The caller should call the method `act` at that time. Another process may have done the job by then.
+        That method rebalances partitions (shards of a workload) among worker processes, and later checks that they
+        have reached their new owners.
         """
         return min(self._make_at(), self.transfers.check_at if self._outdated_since == NEVER_S else NEVER_S)
 
@@ -102,20 +102,21 @@ class Assigner(PartitionObserver):
     def _due_at(self) -> float:
         if self._outdated_since < NEVER_S:
             if self._has_no_live_owner:
-                # None of the workload is assigned to a live process, so no work is being done. Return a time in the
-                # past, to have it assigned at once instead of waiting for more processes to join.
+                # No live worker has any work assigned, so a reassignment is due immediately. Skip the usual delay that
+                # gives more workers time to join.
                 return self._outdated_since
             return max(self._outdated_since, min(self._quiet_at, self._outdated_since + QUIET_MOST_S))
         if self._epoch != self.known.epoch:
-            # Our copy of the table of who owns which part of the workload is outdated. So we cannot tell when an absent
-            # worker's part must go to others. Set no time for that.
+            # Next, we would compute when a departed worker's grace period ends and its work must be reassigned. That
+            # needs the latest list of workers, and our copy is outdated. So schedule nothing.
             return NEVER_S
         return min((self._away_since[worker.name] + worker.grace_s for worker in self.known.away()), default=NEVER_S)
 
     async def act(self) -> None:
-        """Redistribute a shared workload among the running processes, if it is time for that.
+        """Rebalance the partitions (shards of a workload) among the running worker processes, if that is due.
 
-        Otherwise, if a check is due, check that work that was moved earlier has reached its new owners.
+        Otherwise, follow up on the last rebalancing when it is time: check that the moved partitions
+        have reached their new owners.
         """
         now = self._session.runtime.now()
         if self._make_at() <= now:
@@ -145,10 +146,10 @@ class Assigner(PartitionObserver):
         await self._assign(claim_state, change, why)
 
     async def store_loads(self, loads: Mapping[int, float | None]) -> None:
-        """Save on the server how busy each partition of a shared workload is. ``loads`` maps
-        partition numbers to those figures.
+        """Save the load of each partition (shard of a workload) on the server. ``loads`` maps
+        partition numbers to loads.
 
-        This moves no partition to another process, and does not count as a new version of the assignment.
+        This does not trigger a rebalancing: every partition keeps its owner.
         """
         session = self._session
         claim_state = session.new_claim_state(self._lock, 1, self._ttl_s)
@@ -193,10 +194,11 @@ class Assigner(PartitionObserver):
                 await session.release(claim_state)
 
     async def _write(self, opening: cells.CellOpening, assignment: Assignment) -> bool:
-        """Save ``assignment``, the table of which process should own each partition of a workload, on the server.
+        """Save ``assignment``, which maps shards of work to worker processes, on the server. ``opening`` is
+        the handle to write through.
 
-        ``opening`` is a handle that permits the write. In a large group, each process also gets its own extract of the
-        table, which is cheaper to read. Return whether such extracts were saved.
+        If there are many workers, also save a separate list of shards for each, so that it need not read the whole
+        mapping. Return True in that case.
         """
         has_shares = sum(bool(worker.id) for worker in assignment.workers) > intervals.WATCHERS
         changes = stored_shares.written(assignment, opening.version + 1) if has_shares else []
@@ -263,13 +265,13 @@ class Assigner(PartitionObserver):
 
 
 async def rebalance(session: Session, turnstile: Turnstile, ttl_s: float) -> Assignment:
-    """Redistribute a shared workload among the processes that are running now, and return the new assignment.
+    """Redistribute a workload among the worker processes that are running now, and return who gets which part.
 
-    Work that was reserved for a restarting process goes to others. A process may also get work
-    that it had refused earlier.
+    This starts afresh: nothing is held back for workers that are restarting, and workers' earlier
+    refusals of parts are forgotten.
 
-    ``turnstile`` identifies the group of processes. The function takes a lock, and ``ttl_s`` is an upper
-    limit for that lock's TTL.
+    ``turnstile`` identifies the group of workers. The update is made under a lock, whose TTL is
+    at most ``ttl_s`` seconds.
     """
 
     def reset(known: Assignment) -> Assignment:
@@ -287,14 +289,14 @@ async def prefer(
     change: Callable[[Preference], Preference],
     why: str,
 ) -> Assignment:
-    """Change how much of a shared workload one process wants, or which parts it refuses. Redistribute the work to
-    match, and return the new assignment.
+    """Update a worker's `Preference`, such as how large a share of a workload it wants. Then redistribute the work, and
+    return who gets which part.
 
-    - ``turnstile`` identifies the group of processes that share the work.
-    - ``ttl_s`` is an upper limit for the TTL of the lock that guards the update.
-    - ``last`` is the process's last known `Preference`, used if the server has none.
-    - ``change`` takes the old `Preference` and returns the new one.
-    - ``why`` is a reason to record with the update.
+    ``change`` takes the old preference and returns the new one. It gets ``last`` if the
+    server has no preference stored.
+
+    ``turnstile`` identifies the group of workers. ``why`` is saved as the reason for the update. The update is made
+    under a lock, whose TTL is at most ``ttl_s`` seconds.
     """
 
     def preferring(known: Assignment) -> Assignment:

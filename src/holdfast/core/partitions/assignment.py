@@ -96,8 +96,9 @@ class Assignment:
         return [worker for worker in self.workers if not worker.id]
 
     def fits(self, present: Sequence[Worker]) -> bool:
-        """Return whether the workload was divided among exactly the processes listed in ``present``. If not, this
-        assignment is out of date.
+        """Return whether this mapping of work to worker processes is still up to date.
+
+        It is up to date if it was made for exactly the workers in ``present``.
         """
         return {worker for worker in self.workers if worker.id} == set(present)
 
@@ -126,10 +127,10 @@ class Assignment:
         return next((one for one in self.preferences if one.member == member_id), None)
 
     def preferring(self, preference: Preference) -> Assignment:
-        """Return a copy of this assignment of work to processes, with one process's `Preference`
-        replaced by ``preference``.
+        """Return a copy of this object in which ``preference`` replaces one worker's previous preference.
 
-        A preference says how much of the work a process wants, and which parts it refuses. No work is moved yet.
+        For example, a worker may ask for a smaller share of the work. That takes effect only when the
+        work is next redistributed.
         """
         others = (one for one in self.preferences if one.member != preference.member)
         return replace(self, preferences=(*others, preference))
@@ -170,11 +171,9 @@ class Assignment:
         return bool(self.renewed(present, [worker.name for worker in self.away()]).moved(self))
 
     def renewed(self, present: Sequence[Worker], may_return: Sequence[str] = ()) -> Assignment:
-        """Return the next version of this assignment, with the workload redistributed among
-        the processes in ``present``.
+        """Redistribute the work among the worker processes in ``present``, and return the result as a new `Assignment`.
 
-        ``may_return`` names processes that have left but may come back. Their share of the
-        work stays reserved for them.
+        ``may_return`` names workers that have left but may come back. Their share of the work stays reserved for them.
         """
         present_names = {worker.name for worker in present}
         waiting = [

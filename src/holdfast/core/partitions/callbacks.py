@@ -115,8 +115,9 @@ class PartitionCallbacks(Generic[L]):
 
         The application has finished when its callback returns, or when it asks its event stream for the next event.
         """
-        # If the application called `leave()` inside its own loop over `events()`, that loop is now blocked. Count its
-        # remaining events as handled, so that `leave()` does not wait for them.
+        # The application asked to shut this worker down from inside its own `for` loop over `events()`. That loop
+        # is blocked until the shutdown ends, and the shutdown waits for all events to be handled. Mark them as
+        # handled, to avoid a deadlock.
         if self._reader_left and self._stream is not None:
             while self._stream:
                 self._finished.append(self._stream.popleft()[0])
@@ -133,8 +134,8 @@ class PartitionCallbacks(Generic[L]):
 
     @property
     def check_at(self) -> float:
-        # Return the time by which a waiting callback can start. The number of concurrent callbacks is limited, but
-        # those that have run for `SLOW_S` seconds do not count towards the limit.
+        # Return when to check again whether a queued application callback can start. Only a limited number of callbacks
+        # may run at once. The oldest running one stops counting towards that limit after `SLOW_S` seconds.
         return next(iter(self._running.values())) + SLOW_S if self._waiting and self._running else NEVER_S
 
     def forget(self, held: HeldPartition[L]) -> None:
@@ -143,9 +144,9 @@ class PartitionCallbacks(Generic[L]):
             self._waiting.remove(held)
 
     def leave(self) -> None:
-        # The application may call `leave` from inside its own `for` loop over `events()`. Leaving normally waits for
-        # that loop to handle the remaining events, which would then deadlock. So note whether the caller is the thread
-        # or task that runs the loop.
+        # A worker that shuts down waits for the application's `for` loop over `events()` to handle the remaining
+        # events. If the shutdown was called from inside that loop, waiting would deadlock. Detect that case by
+        # comparing the current thread or task with the loop's.
         self._reader_left = self._reader is self._runtime.local_values()
 
     def close(self) -> None:

@@ -93,8 +93,8 @@ def _place_refused(
     - ``present`` lists the live processes.
     - ``refusals`` maps a partition to the processes that will not take it.
     """
-    # Only some processes are willing to take this partition of the workload, and they may all have their full share. If
-    # so, one takes it anyway, and tries to pass another partition to a process with room.
+    # Give this piece of work to the willing process that has the most room. If all willing processes are full, try to
+    # make room by moving a different piece elsewhere.
     able = [number for number in present if number not in refusals[partition]]
     heir = max(able, key=free.__getitem__)
     places[partition] = heir
@@ -126,8 +126,7 @@ def _shares(total: int, owned: Sequence[int], workers: Sequence[Worker]) -> list
         if not full or len(full) == len(sharing):
             break
         for n in full:
-            # Worker `n` is away, for example while it restarts. Its part of the workload stays reserved
-            # for it, but must not grow.
+            # Worker `n` is temporarily offline, so do not give it more work. It keeps what it already has.
             shares[n] = owned[n]
             sharing.remove(n)
     for n in sharing:

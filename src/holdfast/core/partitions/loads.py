@@ -37,13 +37,11 @@ until all of them have saved.
 
 
 class LoadReporter:
-    """Collects the application's figures for how busy each partition of a shared workload is, and
-    regularly saves them on the server.
+    """Helps to balance work among processes, by regularly saving this process's load figures on the server.
 
-    If some processes stay busier than others, it has the work redistributed.
+    The application supplies one figure per piece of work (partition). A lasting imbalance triggers a rebalancing.
 
-    It has no timer: call `check` at the time in ``due_at``. It invokes the callback ``wake``
-    to ask for an earlier call.
+    The caller must call `check` at the time ``due_at``, and whenever the callback ``wake`` is invoked.
     """
 
     def __init__(self, session: Session, turnstile: Turnstile, assigner: Assigner, wake: Callable[[], None]) -> None:
@@ -55,7 +53,8 @@ class LoadReporter:
         # The application's latest report of how busy each partition of the workload is. The key is our lease on the
         # partition, and the value is (partition number, load).
         self._reports: dict[ClaimState, tuple[int, float | None]] = {}
-        # The keys of `_reports` for which a report has already been saved on the server.
+        # Work is split into partitions, and each is owned through a lease. These are the leases for which we have told
+        # the server at least once how busy the partition is.
         self._stored: set[ClaimState] = set()
         self._uneven_checks = 0
 
@@ -73,7 +72,9 @@ class LoadReporter:
                 "clear the load that was reported earlier"
             )
         engine = self._session.engine.capabilities
-        most = engine.max_value_bytes * 3 // 4 // BYTES_PER_PARTITION  # loads may fill 3/4 of a stored value
+        # The server keeps the load figures for all pieces of work (partitions) in one record of limited size. Work out
+        # how many fit, leaving a quarter of the record for other data.
+        most = engine.max_value_bytes * 3 // 4 // BYTES_PER_PARTITION
         if self._turnstile.capacity > most:
             raise Unsupported(
                 f"cannot report a partition's load for balancing: the {engine.engine} engine can store the "
@@ -86,10 +87,10 @@ class LoadReporter:
             self._wake()
 
     async def check(self) -> None:
-        """Save the application's figures for how busy each partition of the workload is, if a check is
-        due and they have changed.
+        """Do one round of load balancing, unless it is too early for the next round.
 
-        If some processes have been too busy for several checks in a row, redistribute the work.
+        Tell the server how busy this process is, if that has changed. Redistribute work among the processes if their
+        load has been uneven for several rounds.
         """
         now, assigner = self._session.runtime.now(), self._assigner
         if self.due_at == NEVER_S and self._reports:
@@ -104,8 +105,8 @@ class LoadReporter:
             return
         self._plan(now)
         loads = dict(reports.values())
-        # Always save our first load figure for a partition of the workload that we have just taken over. `_has_changed`
-        # cannot be trusted for it, because our cached copy may lack the previous owner's last figure.
+        # Tell the server how busy our pieces of work are. For a piece that we have just taken over, do so even if the
+        # number looks unchanged: our cached copy of the server's number may be outdated.
         if self._uneven_checks or reports.keys() - self._stored or self._has_changed(loads):
             await assigner.store_loads(loads)
             self._stored = set(reports)
@@ -118,10 +119,10 @@ class LoadReporter:
         self.due_at = now + intervals.report_s(len(self._assigner.known.workers))
 
     def _has_changed(self, loads: Mapping[int, float | None]) -> bool:
-        """Return whether ``loads`` differs enough from the figures on the server to be worth saving.
+        """Return whether this process's load has changed enough to be reported to the server again.
 
-        ``loads`` says how busy each partition of the workload is. A figure that the server lacks, or that the
-        application has cleared, always counts as a change.
+        ``loads`` maps each piece of work (partition) to how busy it is, or to None. A change
+        from or to None always counts.
         """
         pairs = [(load, self._assigner.known.load_of(partition)) for partition, load in loads.items()]
         if any((new is None) != (old is None) for new, old in pairs):

@@ -56,9 +56,9 @@ class MemberInfo(NamedTuple):
     @staticmethod
     @functools.lru_cache(maxsize=1024)
     def load(data: bytes) -> MemberInfo:
-        """Decode the settings that a process published when it began to share a workload with other processes.
+        """Decode a worker process's settings, such as its name and zone, from the JSON in ``data``.
 
-        Raises `HoldfastError` if they cannot be decoded.
+        Raises `HoldfastError` if the format is not recognized.
         """
         try:
             name, weight, zone, grace_s, payload = json.loads(data)
@@ -87,10 +87,10 @@ class Participant(NamedTuple):
 
 
 def member_turnstile(engine: Capabilities, name: str, count: int, ttl_s: float) -> Turnstile:
-    """Return the server-side identifier of the group of processes that share the workload ``name``.
+    """Validate the settings of a group of worker processes, and return the `Turnstile` that identifies the group.
 
-    The workload is split into ``count`` partitions. Raises `Misuse` for invalid arguments, and `Unsupported` if the
-    backend ``engine`` does not support partitions.
+    The workers split the job ``name`` into ``count`` parts. Raises `Misuse` for invalid arguments, and `Unsupported` if
+    the backend ``engine`` lacks this feature.
     """
     if not (engine.groups and engine.cells):
         raise Unsupported(
@@ -146,8 +146,8 @@ def check_weight(weight: int) -> None:
 
 
 def members_of(snapshot: Snapshot) -> list[tuple[ClaimView, MemberInfo]]:
-    # `snapshot.admitted` has the server's entries for the processes in the group. Here `claim.weight` serves as a flag:
-    # it is 0 for a member, and nonzero for a process that is leaving.
+    # List the worker processes that are registered on the server. Skip those that are shutting down, which mark their
+    # entry with a nonzero `weight`.
     return [(claim, MemberInfo.load(claim.payload)) for claim in snapshot.admitted if not claim.weight]
 
 
@@ -250,9 +250,8 @@ class Membership:
         """Announce that this process is leaving the group that shares a workload, so that its partitions are
         reassigned to other processes.
         """
-        # We may still be working, so leave a placeholder in the server's member list instead of just removing
-        # our entry. If the list became empty, a new process could join and split the workload into a
-        # different number of partitions.
+        # All registered workers must agree on how many parts their work is split into. So stay registered, marked as
+        # leaving, until we have stopped working. Otherwise a new worker could split the same work differently.
         if self._claim_state is None or self._claim_state.ended:
             return
         info = self._info._replace(name=self.worker, payload=b"")

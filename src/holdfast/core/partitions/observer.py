@@ -62,7 +62,7 @@ def loaded(value: bytes | None, count: int) -> Assignment:
 
 
 class PartitionObserver:
-    """One process's cached view of a shared workload: which processes take part, and how it is divided among them."""
+    """One worker process's cache of which workers are running, and which pieces of work are assigned to each."""
 
     def __init__(self, session: Session, group: Turnstile, mailbox: Mailbox) -> None:
         self.member_id = ""  # this process's id among the processes that share the workload
@@ -72,12 +72,12 @@ class PartitionObserver:
         # The partitions of the workload that are assigned to this process.
         self.share: frozenset[int] = frozenset()
         self.transfers = TransferTracker(session, group.name)
-        # How much of the workload this process wants, and which parts it refuses. This local copy survives even if
-        # the process drops out of the group.
+        # How much work this process wants, and which pieces of work it refuses. The server stores this too, but forgets
+        # it if the process's lease expires.
         self.preference = Preference("")
-        self.preference_is_missing = False  # True if the server has lost its copy of `preference`
-        # `preference` says which work this process wants, and is copied from a versioned record on the server. Remember
-        # that record's version, so that an older copy never overwrites a newer one.
+        self.preference_is_missing = False  # True if the server has forgotten what work this process wants
+        # The version of the server's record from which we last copied `self.preference`. It keeps an outdated read
+        # from overwriting newer data.
         self._preference_epoch = 0
         self._session = session
         self._group = group
@@ -92,8 +92,8 @@ class PartitionObserver:
         # When to poll the server next. At `_list_at`, fetch the list of processes that share the workload. At
         # `_read_at`, read how the work is divided among them. A notification can bring either time forward.
         self._list_at, self._read_at = 0.0, 0.0
-        # The server notifies us when a process that shares the workload may have joined or left. `_signalled_at` is
-        # when the first such notification arrived that we have not yet acted on.
+        # When the server first notified us that a worker process may have joined or left. It is reset to infinity once
+        # we have handled that change.
         self._signalled_at = NEVER_S
         # Normally another process redistributes the shared workload when the set of processes changes. If none has done
         # so by the time `_backup_at`, this process steps in.
@@ -106,7 +106,7 @@ class PartitionObserver:
         # is infinity (`NEVER_S`) while there is no such need.
         self._outdated_since = NEVER_S
         self._noticed = 0.0
-        # True if none of the processes among which the workload was last divided is still running.
+        # True if none of the worker processes that were last assigned work is still running.
         self._has_no_live_owner = True
         self._away_since: dict[str, float] = {}
         self._ends: dict[str, float] = {}
@@ -222,8 +222,9 @@ class PartitionObserver:
         is_new = assignment.epoch != self._epoch
         self._note_read(assignment.epoch, len(members))
         if is_new and self._rank >= intervals.SENIORS and any(worker.id == self.member_id for worker in members):
-            # Another process has just redistributed the workload, and saved an up-to-date list of processes with the
-            # result. Use that list to spare the server a query. Only the oldest few processes fetch their own.
+            # The process that redistributed the work also saved a list of all running workers. Use that list to save
+            # a query. The oldest `SENIORS` workers skip this shortcut, because they are first in line to
+            # redistribute the work next time.
             self._set_members(members)
             self._note_answered()
         self.known, self.share = assignment, frozenset(assignment.of(self.member_id))
@@ -231,10 +232,10 @@ class PartitionObserver:
         self._away_since = {worker.name: self._away_since.get(worker.name, now) for worker in assignment.away()}
 
     def remember_preference(self, assignment: Assignment) -> None:
-        """Keep a local copy of this process's preferences, so that they can be restored if the server loses them.
+        """Back up this worker process's settings for how much work it wants and which pieces it refuses.
 
-        The preferences say which parts of a shared workload the process wants. They are copied from ``assignment``, a
-        record read from the server. Do nothing if that record does not list this process.
+        The backup is needed if the server later loses them. It is taken from ``assignment``, the server's table of
+        workers, provided that the table lists this process.
         """
         if not any(worker.id == self.member_id for worker in assignment.workers):
             return
@@ -255,8 +256,8 @@ class PartitionObserver:
             return
         self.share = found.partitions
         if found.rank == found.members:
-            # `rank` counts from 0, so this value means that the workload was divided without this process. Act as if a
-            # process had just joined, so that the work is divided again.
+            # A rank past the end of the list of workers means that this process is not listed yet. Treat it as a newly
+            # joined worker, so that it is given some work.
             self.on_signal(self._group.address)
             return
         self._members, self._rank, self._outdated_since = found.members, found.rank, NEVER_S

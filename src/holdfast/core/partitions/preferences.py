@@ -39,16 +39,16 @@ class PreferenceWriter:
         # The application can refuse to work on a partition of the shared workload for a while. This maps each refused
         # partition to the time at which the refusal ends.
         self._accept_at: dict[int, float] = {}
-        # The partitions of the workload for which a call to `decline` is still writing to the server.
+        # The pieces of work (partitions) that this process is refusing, while the server has
+        # yet to confirm the refusal.
         self._declining: set[int] = set()
 
     @property
     def due_at(self) -> float:
-        """The next time at which this process must tell the server which parts of a shared
-        workload it is willing to take.
+        """The time at which this worker process must next tell the server which work it accepts.
 
-        If the server has lost that information, the time is now. Otherwise it is when the next temporary
-        refusal of a part runs out.
+        A worker can refuse a piece of work for a limited time, so an update is due when that time is up. Returns 0,
+        meaning at once, if the server has lost the worker's settings.
         """
         return 0.0 if self._assigner.preference_is_missing else min(list(self._accept_at.values()), default=NEVER_S)
 
@@ -72,17 +72,16 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.declining(partition), reason)
         finally:
             self._declining.discard(partition)
-            # `_accept_at` says when this process will take this partition of the workload again. If that time
-            # passed during the write, the entry may have been deleted too early. Put it back, or we would
-            # refuse the partition for ever.
+            # Make sure that the timer for accepting this piece of work again is still set. A very short timer can fire
+            # and be deleted while we wait for the server. Without it, we would refuse the work for ever.
             self._accept_at.setdefault(partition, accept_at)
 
     async def decline_released(self, partition: int) -> None:
-        """Keep one ``partition`` of the shared workload away from this process for `RELEASED_S` seconds.
+        """Refuse a piece of work (``partition``) for `RELEASED_S` seconds, because the
+        application has just released it.
 
-        Call this after the application has released its lease on the partition. The partition is still assigned
-        to this process, which would otherwise acquire it again at once. Do nothing if the application has
-        already called `decline` for it.
+        Without this pause, the process would take the same work back at once. Do nothing if
+        the work is already refused.
         """
         if partition not in self._declining and partition not in self._assigner.preference.declined:
             await self.decline(partition, RELEASED_S, "its lease was released")
@@ -93,11 +92,9 @@ class PreferenceWriter:
         await self._write(lambda preference: preference._replace(weight=weight), f"has weight {weight}")
 
     async def restore(self) -> None:
-        """Tell the server again how much of a shared workload this process wants and which parts it refuses, if the
-        server has lost that information.
+        """Resend this worker process's preferences, such as how much work it wants, if the server has lost them.
 
-        That happens when the process's lease expires and it has to rejoin. It also happens when an older version of
-        holdfast redistributes the work.
+        They are lost when the process's lease expires, or when an older version of holdfast redistributes the work.
         """
         assigner, member_id = self._assigner, self._membership.id
         has_new_id = not assigner.preference.is_empty and assigner.preference.member != member_id
@@ -105,8 +102,8 @@ class PreferenceWriter:
             await self._write(
                 lambda preference: preference, "sent its partition preferences again, because the server had lost them"
             )
-            # Assume that the write succeeded, without reading it back. If two processes have the same name, the server
-            # keeps the preferences of only one. The other would then repeat this write for ever.
+            # Mark this worker's settings as saved, without checking that the server kept them. If two workers share a
+            # name, the server keeps the settings of only one. A check would make the other retry for ever.
             assigner.preference, assigner.preference_is_missing = assigner.preference._replace(member=member_id), False
             assigner.invalidate()
 
@@ -121,8 +118,8 @@ class PreferenceWriter:
             await self._write(lambda preference: preference.accepting(due), why)
             for partition in due:
                 if self._accept_at[partition] <= now:
-                    # This process accepts this partition of the workload again, so delete its timer. The `if` spares a
-                    # new timer that the application may have set in the meantime.
+                    # We had refused this piece of work for a limited time, and that time is up. It was checked again
+                    # just above, because the application may have extended the refusal meanwhile.
                     del self._accept_at[partition]
 
     async def _write(self, change: Callable[[Preference], Preference], what: str) -> None:

@@ -212,7 +212,9 @@ class ShareBase(Generic[L]):
             signal = await runtime.wait_signal(self._mailbox, runtime.now())
 
     async def _reconcile(self) -> float:
-        """Acquire the partitions that this process should own, and give up the others."""
+        """Bring this worker process in line with its assignment: lock the pieces of work that are assigned to
+        it, and give up the others.
+        """
         # Returns the time at which to do this again if no change is reported before.
         runtime, assigner = self._session.runtime, self._assigner
         if self._stream_began:
@@ -255,7 +257,8 @@ class ShareBase(Generic[L]):
         write_at = min(self._preferences.due_at, self._loads.due_at)
         return min(assigner.look_at, assigner.act_at(), release_by, write_at, self._callbacks.check_at)
 
-    # The methods below take over this process's share of the workload, by acquiring a lock for each of its partitions.
+    # A worker process must lock each piece of work (partition) before working on it. The methods
+    # below acquire these locks.
 
     async def _enter(self, partitions: list[int]) -> None:
         if not partitions:
@@ -288,15 +291,14 @@ class ShareBase(Generic[L]):
     async def _handle_admission(self, signal: Signal, partition: int, claim_state: ClaimState) -> None:
         state = State.ADMITTED
         is_late = self._session.runtime.now() + self._ttl_s / 3 >= claim_state.deadline
-        # We own a partition of the workload once we hold its lock. But a "lock granted" notification may refer
-        # to a lease that has since expired, if it came late or our request was resent. When in doubt, ask the
-        # server by renewing the lease.
+        # A "lock granted" notification can be outdated if it came late, or if we had to resend our lock request. When
+        # in doubt, renew the lease: the server's reply shows whether we hold the lock.
         if signal.kind != model.ADMITTED or is_late or claim_state.unknown:
             try:
                 state = (await self._session.renew_one(claim_state)).state
             except HoldfastError:
-                # The renewal failed, so we do not know whether we got the lock. If the client has dropped this lock
-                # request, it will pass on no more notifications about it. So stop waiting, and withdraw the request.
+                # We could not ask the server whether we got the lock. Normally we keep waiting for a notification. But
+                # none will come if our lock request is no longer tracked, so cancel the request in that case.
                 if signal.key not in self._session.claim_states:
                     del self._entering[signal.key]
                     self._session.undo_later(claim_state)
@@ -424,6 +426,6 @@ class ShareBase(Generic[L]):
         """Wait until this process is given a partition of the shared workload, or must give one up. Return that event,
         or None if the deadline ``until`` passes first.
         """
-        # This call also marks the previous event as handled. If that event told the application to stop working on a
-        # partition of the workload, another process can now take it over.
+        # By asking for a new event, the application confirms that it has handled the last one. For example, after a
+        # "stop this work" event, the work can now pass to another process.
         return await self._callbacks.read(until)

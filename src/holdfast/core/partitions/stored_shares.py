@@ -37,8 +37,8 @@ class StoredShare(NamedTuple):
     epoch: int
     # The number of processes that share the workload.
     members: int
-    # How many of the worker processes joined before this one. Earlier ones get the first chance to rebalance the work.
-    # A newcomer that is not on record yet counts as last.
+    # This worker process's position in the list of all workers, oldest first, counted from 0. It equals `members` if
+    # the process is not listed yet.
     rank: int
     partitions: frozenset[int]
 

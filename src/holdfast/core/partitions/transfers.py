@@ -46,19 +46,18 @@ class TransferTracker:
         self._since = 0.0
 
     def follow(self, opening: CellOpening, assignment: Assignment, moved: Sequence[int], has_shares: bool) -> None:
-        """Start timing how long worker processes need to take over ``moved``, the pieces of work
-        that were just reassigned.
+        """Start timing a rebalancing of work among processes. It ends when every piece of work in ``moved``
+        has reached its new owner.
 
-        ``assignment`` says which process should own each piece. The finish time is later saved on the server,
-        through the write handle ``opening``. Pass ``has_shares=True`` if the server also stores each
-        process's share separately.
+        ``assignment`` names the new owners. ``opening`` grants write access for saving the finish time on the server.
+        ``has_shares`` says whether the server also keeps a list of work per process.
         """
         self._made, self._moving, self._has_shares = (opening, assignment), set(moved), has_shares
         self._since = self._session.runtime.now()
         self.check_at = self._since + FIRST_S
 
     def forget(self) -> None:
-        """Stop checking whether worker processes have taken over the work that was reassigned to them."""
+        """Stop timing the current rebalancing of work among processes, without recording a result."""
         self.check_at = NEVER_S
 
     def arrived(self, partition: int) -> None:
@@ -83,8 +82,8 @@ class TransferTracker:
         step = ChangeStep("every partition is with its owner", self._session.runtime.wall())
         updated = assignment.with_history([*rest, last._replace(steps=(*last.steps, step))])
         with contextlib.suppress(StaleToken):
-            # Save the finish time on the server. This needs no lock: if another process has written the record since we
-            # did, the write fails with `StaleToken` and overwrites nothing.
+            # Add the rebalancing's finish time to its history on the server. The write carries a fencing token, so it
+            # fails with `StaleToken` rather than overwrite another process's newer data.
             changes = [stored_shares.head(updated, opening.version + 1)] if self._has_shares else []
             await cells.put(self._session, opening, updated.dump(), changes)
 

@@ -51,9 +51,7 @@ class Preference(NamedTuple):
 
     @property
     def is_empty(self) -> bool:
-        """Whether this worker process has no special wishes: it has neither changed the size of its share of the
-        work, nor refused any work.
-        """
+        """Whether these worker preferences are all at their defaults: no ``weight`` is set, and no work is declined."""
         return self.weight is None and not self.declined
 
     def declining(self, partition: int) -> Preference:

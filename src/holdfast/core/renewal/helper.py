@@ -20,7 +20,7 @@ class RenewalHelper(Protocol):
     def add(self, claim_state: ClaimState) -> None:
         """Ask a helper process to keep renewing the lease ``claim_state``, even while this process is stuck.
 
-        Afterwards, ``claim_state.helper_deadline()`` returns the expiry time that the helper's renewals have reached.
+        Afterwards, call ``claim_state.helper_deadline()`` to learn how far the helper has extended the lease.
         """
 
     def update(self, claim_state: ClaimState) -> None:

@@ -94,8 +94,8 @@ class RenewalQueue(Generic[T]):
         left_s = due[0][0] - now
         call_s = max(LEAST_CALL_S, min(self._patience_s, max(left_s / 2, min(left_s, 4 * self._answer_s))))
         until = now + call_s
-        # Send no more lease renewals while too many are in flight. Requests with a later deadline than ours do not
-        # count, because they must not hold up a more urgent renewal.
+        # Limit the number of lease renewals in flight. Count only requests that are at least as urgent as the new one,
+        # so that less urgent ones cannot delay it.
         ahead = [len(other.claims) for other in list(self._calls) if other.until <= until]
         if len(ahead) >= CALLS or sum(ahead) >= UNANSWERED:
             return None

@@ -104,8 +104,6 @@ class ClaimRegistry(ABC):
         """Update the client's record of a lease (``claim_state``) with ``status``, the server's reply to a renewal
         request. ``sent`` is the time at which that request was sent.
         """
-        # If the reply shows that the lock has been granted in the meantime, wake the thread or
-        # task that is waiting for it.
         if status.state is State.GONE:
             self.mark_gone(claim_state)
             return
@@ -163,7 +161,8 @@ class ClaimRegistry(ABC):
 
     def end(self, claim_state: ClaimState, how: str, why: str = "") -> None:
         """Mark a lease as ended, and wake everything that waits for its end."""
-        # `how` is "released", "lost", "given up" or "detached". `why` is the reason for error messages.
+        # `how` is "released", "lost", "given up" (the client stopped waiting) or "detached" (the lease passed to
+        # another process). `why` is an explanation to show in error messages.
         claim_state.ended, claim_state.why, claim_state.handle = how, why, None
         if self.helper is not None:
             self.helper.drop(claim_state)
@@ -181,9 +180,8 @@ class ClaimRegistry(ABC):
         # Does nothing if it was released or lost before.
         if not self.remove(claim_state):
             return
-        # Another thread may be setting `admitted` right now, to mark the lock as held. It then checks whether
-        # the lock request was removed. We removed the request before reading `admitted`, so at least one of the
-        # two threads notices the loss.
+        # If the lock was held, report it as lost. Otherwise wake the thread that waits for it. That thread may be
+        # setting `admitted` right now, but it checks for the removal above afterwards, so it cannot miss the loss.
         if claim_state.admitted:
             self.end_as_lost(claim_state, why)
         else:

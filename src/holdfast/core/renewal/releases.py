@@ -105,8 +105,8 @@ class BackgroundReleases:
         while self.claims and self._runtime.now() < until:
             with contextlib.suppress(IndexError):
                 while True:
-                    # The client is closing, so the background loop will not get to its queued releases. Take each one
-                    # off the queue and mark it as not in progress, so that this method sends it.
+                    # The client is closing, so take over the lock releases that were queued for its background loop.
+                    # Clear their `under_way` flag, or they would be skipped as already being sent.
                     self._due.popleft().under_way = ""
             now = self._runtime.now()
             due = [

@@ -64,8 +64,8 @@ class Renewer(ClaimRegistry):
         and releases that are due.
         """
         if self.runtime.now() >= self._wake_at:
-            # Clear the wake-up time now that it has passed. Newly scheduled leases wake the renewal loop only if they
-            # are due before `_wake_at`, so a time in the past would block those wake-ups.
+            # The renewal loop's alarm has gone off, so clear it. Other threads would otherwise assume that the loop is
+            # about to wake by itself, and would not wake it for a new lease.
             self._wake_at = NEVER_S
         if self.helper is not None:
             self.helper.beat()
@@ -173,8 +173,8 @@ class Renewer(ClaimRegistry):
         every renewal was answered.
         """
         for claim_state in due:
-            # A delayed renewal must not revive a lease that has been released. The release code checks this flag, and
-            # if it is set, tells the server to reject late requests for the lease.
+            # Flag the lease as having a renewal in flight. If the lease is released meanwhile, the release tells the
+            # server to reject that renewal, which could otherwise revive the lease.
             claim_state.renewing = True
         try:
             left = [claim_state for claim_state in due if claim_state.claim.id in self.claim_states]
@@ -185,8 +185,8 @@ class Renewer(ClaimRegistry):
 
     async def _renew_all(self, due: list[ClaimState], until: float) -> bool:
         sent = self.runtime.now()
-        # Remember which lock requests are being renewed. A waiting thread may replace its expired request before the
-        # reply arrives, and the reply does not apply to the replacement.
+        # Take a snapshot of the lock requests that we are renewing. While we wait for the reply, another thread may
+        # replace an expired request with a new one. The reply must not be applied to the new one.
         claims = [claim_state.claim for claim_state in due]
         requests = list(self.engine.renew([(one.turnstile, claim) for one, claim in zip(due, claims, strict=True)]))
         answered: set[str] = set()
@@ -247,10 +247,10 @@ class Renewer(ClaimRegistry):
     # The following methods release leases whose objects were garbage-collected while the lock was still held.
 
     def orphan(self, claim_state: ClaimState | None, leave: Callable[[], object] | None = None) -> None:
-        """Release a lease in the background, because the application dropped its lease object without releasing it.
+        """Schedule the release of a lease that the application abandoned without releasing it.
 
-        ``leave`` is an optional cleanup callback that runs first. If it returns None, no release is sent to the server.
-        This lets a client keep the lease for reuse.
+        ``leave`` is an optional callback that runs first. It can cancel the release by returning None, for example to
+        keep the lock cached for this client's next use.
         """
         self._orphans.append((claim_state, leave))
         self._mailbox.post(Signal(model.NUDGE))
@@ -330,8 +330,8 @@ class Renewer(ClaimRegistry):
         """Mark all leases as lost in a forked child process, because they belong to its parent."""
         for claim_state in self.claim_states.values():
             claim_state.ended, claim_state.why = "lost", why
-            # The lease belongs to the parent process. Clear `life`, its event reporter, so that the forked
-            # child reports no events for it.
+            # The lease belongs to the parent process. Clear these references, so that the forked child neither releases
+            # the lease nor reports events about it.
             claim_state.handle = claim_state.life = None
         self.claim_states.clear()
         self._releases.clear()

@@ -24,23 +24,22 @@ class CellHead(NamedTuple):
 
 
 class CellPut(NamedTuple):
-    """The outcome of an attempt to write a stored value: the reply to send to the writer, and the data to save
-    if the write was accepted.
-    """
+    """The backend's decision on a client's request to write a value: what to reply, and what to store."""
 
     reply: CellReply
-    # The value to save, with its new version and the writer's fencing token. None if the write was
-    # refused, or was a duplicate.
+    # The data to save for an accepted write: the value, its new version and the writer's fencing token. If the write
+    # was refused or was a duplicate, `head` is None.
     head: CellHead | None = None
-    # The key-value pairs that the write changes, in addition to the main value in `head`. None means "delete this key".
+    # A stored value can have key-value pairs attached. These are the pairs to update. A key mapped to None is deleted.
     entries: Mapping[str, bytes | None] = {}
 
 
 def open_cell(head: CellHead | None, fence: Fence) -> tuple[CellReply, CellHead]:
-    """Register a lock holder's fencing token on a stored value, so that earlier holders can no longer write the value.
+    """Handle a lock holder's request to become the only writer of a stored value. Return the reply
+    and the value's new state.
 
-    ``fence`` contains the token. It is refused if a newer one is already registered. ``head`` is the value's current
-    state, or None if it does not exist yet. Return the reply and the new state.
+    The request is refused if the value has seen a newer fencing token than the one in ``fence``. ``head`` is the
+    value's current state, or None if it does not exist yet.
     """
     if head is None:
         return CellReply(True, 1, fence.token, turnstile=fence.turnstile), CellHead(fence)

@@ -88,8 +88,8 @@ class ParallelOperations:
         self._operations = list(operations)
         self.results: list[Any] = [None] * len(self._operations)
         self.requests: list[Any] = []
-        # For each unfinished operation: its index in `_operations`, and how many of the items in
-        # `self.requests` belong to it.
+        # Several generators add their server requests to the one list `self.requests`. To route the replies back, keep
+        # a pair (generator's index, number of requests) for each unfinished generator.
         self._counts: list[tuple[int, int]] = []
         self._advance([(index, None) for index in range(len(self._operations))])
 

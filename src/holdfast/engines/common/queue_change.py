@@ -18,15 +18,16 @@ from ...model import NEVER_S, Claim, ClaimStatus, ClaimView, Listed, Signal, Sna
 
 
 class QueueTime(NamedTuple):
-    """The timestamps to use for one update of a lock's queue: for expiring old leases, starting new ones and
-    generating fencing tokens.
+    """The current time, as used for updating a lock's queue of holders and waiters.
+
+    A server's time can often only be estimated, so there is both a lower and an upper bound.
     """
 
     # The time used to decide which leases have expired. If the server's time can only be estimated, this is a lower
     # bound, so that no lease expires early.
     now: float
-    # The start time for new leases. If the server's time can only be estimated, this is an upper bound, so
-    # that no lease is cut short.
+    # The time from which a new lease's TTL is counted. If the current time is uncertain, this errs on the late side, so
+    # that the lease cannot expire too soon.
     leases_from: float
     # The current wall-clock time in microseconds. It becomes the next fencing token, unless an earlier
     # token was already as high.
@@ -76,12 +77,12 @@ NO_TOMBSTONES: Mapping[str, Tombstone] = {}
 
 
 class QueueChange:
-    """A working copy of a lock's queue, on which clients' requests to join, leave or renew are carried out.
+    """An editable copy of a lock's queue of holders and waiters, with methods to join, leave and renew.
 
-    The constructor drops expired entries, and grants the lock to whoever is next.
+    Expired entries are left out of the copy, and the lock passes to whoever is next.
 
-    Afterwards, ``after`` is the new queue, or None if it is empty. ``signals`` lists (recipient, notification) pairs to
-    send. The recipient None means every client that watches the queue.
+    When done editing, save ``after``, the new queue. Then send ``signals``, a list of (recipient, notification) pairs.
+    The recipient None means all watchers of the queue.
     """
 
     def __init__(

@@ -61,22 +61,20 @@ class DocumentClient:
         marks: bool = False,
         is_urgent: bool = False,
     ) -> Steps[T]:
-        """Apply the function ``operate`` to a lock's queue, and save the result in the database by the deadline
-        ``until``. Return what ``operate`` returned.
+        """Update a lock's queue in the database by applying the function ``operate``, and
+        return that function's result.
 
-        ``turnstile`` identifies the lock. The keyword options are:
+        ``turnstile`` identifies the lock, and ``until`` is the deadline. The keyword-only options are:
 
-        - ``is_urgent``: retry the first few write conflicts without a pause, because other clients are waiting.
-        - ``told``: a function that maps the return value to ``{request id: status}``. The client is then notified when
-          the status of those lock requests changes.
-        - ``marks``: also save when this machine first saw each lease. If the database has no clock, later callers use
-          that time to tell when the lease expires.
+        - ``is_urgent``: retry the first few write conflicts without a pause.
+        - ``told``: a function that picks from the result the lock requests to watch for changes, as ``{id: status}``.
+        - ``marks``: save when this machine first saw each lease, to time its expiry on a database without a clock.
         """
         yield from self._documents.prepare(until)
         key = self._key(turnstile)
 
-        # The state of the lock's queue just before we last read the database's clock, or None at first. If the queue is
-        # still in this state later, nobody has been given a fencing token since that reading.
+        # Fencing tokens are timestamps, so a queue's first token needs a fresh reading of the database's clock. `timed`
+        # is the queue as it was just before that reading. If the queue is still the same, the reading is fresh enough.
         timed: QueueState | None = None
 
         def decide(state: QueueState | None, may_be_done: bool) -> Outcome[QueueState | None, tuple[T] | None]:
@@ -86,9 +84,9 @@ class DocumentClient:
             reply = operate(change, may_be_done)
             is_first_token = change.last_token and not before.last_token
             if is_first_token and self._documents.has_clock and (state is None or state is not timed):
-                # We are about to issue a new queue's first fencing token, which is a timestamp. Our clock reading may
-                # be too old for that: another client may since have got a higher token and deleted the queue. So save
-                # only an empty queue for now. The reply None makes the caller read the clock again and retry.
+                # Do not issue a fencing token yet. Tokens are timestamps, and with an old clock reading ours could
+                # be lower than an earlier holder's. Save just the empty queue, and return None as the reply to
+                # retry with a fresh reading.
                 return Outcome(before, None)
             if not change.changed and not (marks and self._lacks_marks(before)):
                 return Outcome(state, (reply,))
@@ -119,8 +117,8 @@ class DocumentClient:
             queue = self._queues.queue(key)
             self.news.add(turnstile, told(reply), queue)
             if self._queues.queue(key) is not queue:
-                # `self.news` notifies this client of changes to the lock's queue. Another thread changed the queue
-                # during the call to `add`, so `self.news` got an outdated copy. Give it the current one.
+                # Another thread has just changed the lock's cached queue. Check the new queue too, or this client could
+                # miss a notification such as "lock granted".
                 self.news.observe(turnstile, self._queues.queue(key))
         return reply
 
@@ -222,10 +220,10 @@ class DocumentClient:
         return self._queues.empty_since() + rest_s
 
     def clear_away(self, until: float) -> Steps[None]:
-        """Delete the database record of one lock that nobody holds or waits for any more.
+        """Delete one unused lock's record from the database, giving up at the time ``until``.
 
-        Choose the lock that this client found unused longest ago. Keep the record if another client has changed it
-        since then. ``until`` is the deadline.
+        Pick the lock that has been idle longest, as far as this client knows. Keep its record if another
+        client has changed it meanwhile.
         """
         key = self._queues.pop_empty()
         if key is None:

@@ -84,8 +84,8 @@ class Known(NamedTuple, Generic[S]):
         """
         overlaps = self.asked_at <= other.answered_at and other.asked_at <= self.answered_at
         if overlaps and self.version is not None and other.version is not None:
-            # The two copies were fetched at overlapping times, so compare their write counters. In other cases the
-            # fetch time is more reliable, because the counter restarts when a record is deleted and recreated.
+            # Two reads of this database record overlapped, so only the record's write counter shows which is newer. We
+            # avoid the counter otherwise, because deleting the record resets it.
             return self.writes > other.writes
         return self.asked_at > other.asked_at
 
@@ -96,27 +96,26 @@ class Format(NamedTuple, Generic[S]):
     """
 
     dump: Callable[[S, Timing], dict[str, Any]]
-    # Decodes a database record. Its arguments are the parsed JSON, the result of the previous read or None, and a
-    # `Timing`. The last two serve to work out when the leases in the record expire.
+    # A function that turns a database record's parsed JSON back into an object. It also gets the previously loaded
+    # object, if any, and a clock, to work out when leases expire.
     load: Callable[[dict[str, Any], S | None, Timing], S]
 
 
 def to_text(form: Format[S], name: str, state: S, writes: int, recent: tuple[str, ...], timing: Timing) -> str:
-    """Serialize ``state``, such as a lock's queue, to the JSON text that is stored in the database.
+    """Serialize ``state``, such as a lock's queue, to JSON text for storing in the database.
 
-    ``form`` is the serializer, and ``timing`` converts local clock readings to timestamps. The text also includes the
-    record's ``name``, its number of ``writes`` so far, and the ids of its ``recent`` writes.
+    ``form`` is the serializer. ``name``, the write counter ``writes`` and the latest write ids
+    ``recent`` are included as metadata.
     """
     fields = {"layout": LAYOUT, "name": name, "writes": writes, "recent": recent[-RECENT:], **form.dump(state, timing)}
     return json.dumps(fields, separators=(",", ":"))
 
 
 def from_text(form: Format[S], name: str, text: str, version: Any, known: S | None, timing: Timing) -> Known[S]:
-    """Parse the JSON ``text`` of the database record ``name``, such as a lock's queue. Return the content with its
-    ``version``, ready for caching.
+    """Parse the JSON ``text`` of the database record ``name``, and return its content and ``version`` for caching.
 
-    ``form`` is the deserializer. ``known`` is the content from the previous read, or None. ``timing`` uses it to work
-    out when the leases in the record expire.
+    ``form`` is the deserializer. ``known`` is the previously read content, or None. Leases that have not been renewed
+    since that read keep their expiry time.
     """
     try:
         fields = json.loads(text)

@@ -49,7 +49,8 @@ class Outcome(NamedTuple, Generic[S, T]):
     It holds the document's new content, the reply for the caller, and the notifications to send to clients.
     """
 
-    # The new content of the database record. To skip the write, pass the very same object that was read.
+    # `state` is the new content of the database record. If it is the same object as the old
+    # content, nothing is written.
 
     state: S
     reply: T
@@ -149,11 +150,10 @@ class Documents:
             self.timing = clock
 
     def read(self, form: Format[S], key: str, name: str, known: Known[S] | None, until: float) -> Steps[Known[S]]:
-        """Read the record ``key`` from the database by the deadline ``until``, and decode it with
-        the deserializer ``form``.
+        """Read the record ``key`` from the database by the deadline ``until``, and decode it with ``form``.
 
-        ``name`` is the name that the record must contain, such as a lock's name. ``known`` is the previous copy, or
-        None. Comparing the two copies shows which leases were renewed in between.
+        ``name`` is the lock or value that the record should belong to. ``known`` is the cached copy from
+        the previous read, or None.
         """
         asked_at = self._clock()
         found: Document | None = yield from self.ask(until, "read", key)
@@ -237,8 +237,8 @@ class Documents:
             try:
                 known, is_newest = (yield from self.read(form, key, name, known, until)), True
             except Unavailable as error:
-                # This read was to show whether our earlier writes took effect, so their outcome stays unknown. Even a
-                # refused write may have succeeded, if the database driver sent it twice.
+                # The read failed, so we cannot tell whether an earlier write of ours took effect. Even a write that was
+                # reported as refused may have: the database driver may have sent it twice.
                 if attempts:
                     raise unanswered or OutcomeUnknown(*error.args) from error
                 raise
@@ -248,8 +248,8 @@ class Documents:
                     yield from self._ring(attempts[id].signals, until)
                     return attempts[id].reply
             if attempts and known.version != before.version:
-                # Our write's id is not in the record's list of recent writes. That proves failure only if the list
-                # reaches back far enough: it holds just the last `RECENT` ids.
+                # A database record lists the ids of its last `RECENT` writes, and ours is not among them. But if there
+                # were more writes than that, ours may have succeeded and dropped off the list.
                 may_be_done |= not before.writes < known.writes <= before.writes + RECENT
             if self._clock() >= until:
                 why = f"{name} could not be changed in time: the store is slow, or many clients write to it at once"

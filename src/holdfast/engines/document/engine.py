@@ -73,8 +73,8 @@ class DocumentEngine:
             token_survives_failover=True,
             token_source="each fencing token is the time in µs, or the previous token + 1 if that is higher",
             min_ttl_s=max(0.05, 10 * store.write_every_s),
-            # A user's value may fill half of a database record, after 4096 bytes are set aside. The other half is for
-            # key-value pairs stored with it. Base64 encoding reduces the usable half to 3/8.
+            # A stored value gets half of a database record, less 4096 bytes of overhead; attached key-value pairs get
+            # the rest. Base64 needs 4 bytes for every 3, hence 1/2 * 3/4 = 3/8.
             max_value_bytes=max(0, store.most_bytes - 4096) * 3 // 8,
         )
 
@@ -97,8 +97,8 @@ class DocumentEngine:
                 lambda change, _: change.enter(claim, nowait),
                 until,
                 told=lambda status: {claim.id: status},
-                # A try-lock does not stay to see whether the holder's lease runs out. So it saves when it first saw
-                # that lease. Later attempts count the TTL from then, if the database cannot report the time.
+                # For a try-lock, `marks` saves when we first saw the current holder's lease. On a database without a
+                # clock, later attempts need that time to tell that the lease has expired.
                 marks=nowait,
             )
             return status

@@ -42,8 +42,8 @@ def _honours_conditions(ask: Ask, new_id: Callable[[], str]) -> Steps[bool]:
     This tries both on a test document, with current and with outdated versions. Only those with the
     current version may succeed.
     """
-    # The helpers below write and delete a test record with this key. After a refusal, they read the record to see what
-    # really happened. The database driver may have sent the request twice, with only the second copy refused.
+    # Test the database's compare-and-swap on a throwaway record with this key. A request that the driver sent twice can
+    # succeed and still be reported as refused. So the helpers below verify each refusal with a read.
     key = f"probe.{new_id()}"
 
     def write(version: Any) -> Steps[Any]:

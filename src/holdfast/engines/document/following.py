@@ -57,8 +57,8 @@ class Following:
         key = self._key_of(turnstile)
         if self._followed.pop(key, None) is None:
             return
-        # Keep accepting the database's change events for this lock for a while. If we subscribe again soon, the old
-        # subscription may be reused, and it would not repeat events that we had ignored.
+        # Remember this lock, so that late change events for it are still handled. If we watch the lock again soon, the
+        # database may reuse the old subscription, and will not send those events a second time.
         self._left[key] = turnstile
         while len(self._left) > LEFT_KEPT:
             self._left.popitem(last=False)

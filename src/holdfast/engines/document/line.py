@@ -74,17 +74,16 @@ class Line:
         """
         self._locks: AdvisoryLocks | None = None
         self._places: ThreadQueue[LinePlace | None] = ThreadQueue()
-        # An item is put here when this client leaves the lock's queue. That ends the sleep of
-        # `_thread` between two polls.
+        # A background thread polls while this client waits for a lock. It sleeps by blocking on this queue, so putting
+        # an item here wakes it when the client stops waiting.
         self._left: ThreadQueue[None] = ThreadQueue()
         self._thread: threading.Thread | None = None
 
     def join(self, turnstile: Turnstile, claim_id: str) -> bool:
-        """Start waiting, in a background thread, for the clients ahead of this one to leave a lock's
-        queue. This call does not block.
+        """Have a background thread wake this client when its turn for a lock comes. This call does not block.
 
-        ``turnstile`` identifies the lock, and ``claim_id`` is this client's existing entry in its queue. Only one entry
-        can be served at a time: return False if another one already is.
+        ``turnstile`` identifies the lock, and ``claim_id`` is the client's existing entry in the lock's queue. Return
+        False if the thread is already busy with a different entry.
         """
         with self._mutex:
             if self._place is not None:
@@ -97,10 +96,9 @@ class Line:
             return True
 
     def leave(self, claim_id: str) -> None:
-        """Wake the next waiting client, after this client's entry ``claim_id`` has left a lock's queue.
+        """Wake the next client that is waiting for a lock.
 
-        Database advisory locks serve as the wake-up signal: the next client is blocked on one
-        that this method releases.
+        Call this after ``claim_id``, this client's entry, has been removed from the lock's queue.
         """
         with self._mutex:
             if self._place is None or self._place.claim_id != claim_id:
@@ -144,8 +142,8 @@ class Line:
         self._drop_connection()
 
     def _follow(self, place: LinePlace) -> None:
-        """Wait for the clients ahead of this one to leave a lock's queue, one after another. ``place`` identifies this
-        client's entry in the queue.
+        """Block until this client reaches the front of a lock's queue, or leaves the queue. ``place``
+        is its entry in the queue.
         """
         last, since = "", 0.0
         while not self._has_left and (ahead := self._ahead(*place)):
@@ -159,8 +157,8 @@ class Line:
             self._locks.wait(place.claim_id, ahead, SLICE_S)
             self._look(place.turnstile)
             if monotonic() - began < SLICE_S / 2 and self._ahead(*place) == ahead:
-                # The wait returned early, yet the same client is still ahead of us in the queue. It may never have
-                # taken the advisory lock that we wait on. Sleep before trying again, to avoid a busy loop.
+                # We tried to block until the client ahead of us leaves the lock's queue, but the call returned early
+                # and that client is still there. Sleep before retrying, to avoid a busy loop.
                 with contextlib.suppress(queue.Empty):
                     self._left.get(min(SLICE_S, LEAST_PAUSE_S + GROWTH * (monotonic() - since)))
 

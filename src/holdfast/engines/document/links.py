@@ -210,8 +210,8 @@ class DocumentLink:
         """
         client = self.client
         while not self._closed and client is self.client:
-            # Other threads wake this one only if they schedule work before `_sleeps_until`. Set it to infinity while
-            # computing the next wake-up time, so that work scheduled in between is not missed.
+            # Other threads wake this thread only for work that is due before `_sleeps_until`. While the next line runs,
+            # they could see an outdated value and fail to wake it. Infinity makes them always wake it.
             self._sleeps_until = NEVER_S
             self._sleeps_until = until = min(client.news.next_at(), client.next_cleanup_at())
             with contextlib.suppress(queue.Empty):
@@ -294,8 +294,8 @@ class AsyncDocumentLink:
         self._store = store
         self._is_async = hasattr(store, "read_async")
         if self._is_async:
-            # Disable `line`, the helper that wakes waiting clients through database advisory locks. It makes blocking
-            # calls, which would stall the event loop. The client polls instead.
+            # Make the client poll while it waits for a lock. The alternative, blocking on a database advisory lock,
+            # would stall the event loop.
             self._link.client.news.line = None
         self._turns: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         self._at_once = asyncio.Semaphore(AT_ONCE)

@@ -32,10 +32,9 @@ def space(namespace: str) -> str:
 def key_of(kind: str, namespace: str, name: str) -> str:
     """Return the database key for the lock or stored value called ``name``.
 
-    An example is ``queue.main.lock-invoice-42.f2d…``.
+    The format is ``<kind>.<namespace>.<simplified name>.<hash of name>``. ``kind`` is "queue" for a lock, or "cell" for
+    a stored value.
     """
-    # `kind` is "queue" for a lock, or "cell" for a stored value. The key ends in a hash of `name`, so that
-    # different names get different keys.
     return f"{kind}.{space(namespace)}.{_readable(name)}.{_digest(name, 15)}"
 
 

@@ -224,9 +224,7 @@ class News:
                 self.follower.unfollow(watched.turnstile)
 
     def is_followed(self, turnstile: Turnstile) -> bool:
-        """Return whether the database pushes changes of a lock's queue to this client.
-        ``turnstile`` identifies the lock.
-        """
+        """Return whether the database notifies this client when the given lock changes."""
         watched = self._queues.get(turnstile.address)
         return watched is not None and watched.is_followed
 
@@ -298,10 +296,11 @@ class News:
     # The following methods decide which notifications to deliver to the client.
 
     def observe(self, turnstile: Turnstile, queue: ClaimQueue | None) -> None:
-        """Compare a lock's freshly read ``queue`` with its previous state, and notify this client of
-        changes such as "lock granted".
+        """Notify this client of changes to a lock, such as "lock granted", by comparing the lock's freshly read
+        ``queue`` with its previous state.
 
-        ``turnstile`` identifies the lock. Membership lists are stored as queues too, and are handled the same way.
+        ``turnstile`` identifies the lock. It can also identify a group of processes, and the client then
+        learns of changes in membership.
         """
         watched = self._queues.get(turnstile.address)
         if watched is None:

@@ -78,8 +78,8 @@ class QueueCache:
         self._queues.pop(key, None)
 
     def empty_since(self) -> float:
-        """Return the time since which the longest-unused lock in this cache has had no holders or waiters. Return
-        infinity if no lock is unused.
+        """Return the time at which the oldest empty lock queue in this cache became empty, or
+        infinity if there is none.
         """
         return next(iter(list(self._empty.values())), NEVER_S)
 

@@ -28,11 +28,10 @@ class Pause(NamedTuple):
 
 
 class WriteTurn(NamedTuple):
-    """A request for exclusive use of a lock's database record, among the threads or tasks of one client.
-    ``address`` is the lock's name.
+    """An instruction to wait until no other thread or task of this client is writing to the lock named ``address``.
 
-    A generator yields this request before it updates the record, and keeps its turn until it finishes. Taking turns
-    only reduces compare-and-swap conflicts, and is not needed for correctness.
+    Lock operations are generators, and yield this before they write. Other writers then wait until the operation ends.
+    This only reduces compare-and-swap conflicts, and is not needed for correctness.
     """
 
     address: str

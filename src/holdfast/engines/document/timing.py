@@ -56,29 +56,27 @@ class Timing(Protocol):
         ...
 
     def shift_s(self) -> float:
-        """Return the offset in seconds from the clock that times leases, often this machine's monotonic
-        clock, to wall-clock time.
+        """Return the seconds to add to a lease's expiry time before saving it in the database.
+        Subtract them again after loading.
 
-        Add it to a lease's expiry time before saving that in the database, and subtract it after loading. It is 0 if
-        leases are timed by the database's own clock.
+        This converts between the local monotonic clock and wall-clock time. It is 0 if leases
+        use the database's own clock.
         """
         ...
 
     def lease_end(self, fields: Mapping[str, Any], known: QueueEntry | None) -> float:
-        """Return the time at which a lease expires. ``fields`` is the lease as just read from the database.
+        """Return the expiry time of the lease ``fields``, which was just read from the database.
 
-        If the database has a clock, return the stored expiry time. Otherwise, count one TTL from when this machine
-        first saw the lease's latest renewal. ``known`` is the lease from the previous read, or None, and shows
-        whether that renewal is new.
+        If the database has no clock, the lease expires one TTL after this machine first saw its latest renewal.
+        ``known`` is the same lease as previously read, or None.
         """
         ...
 
     def tombstone_end(self, stored: float, known: Tombstone | None) -> float:
-        """Return the time at which a tombstone, the record of a lock's release, may be discarded.
+        """Return when the record of a released lock (a tombstone) expires.
 
-        If all clients use the database's clock, return ``stored``, the saved expiry time. Otherwise,
-        count `TOMBSTONE_S` seconds from when this client first saw the tombstone. ``known`` is the copy
-        from an earlier read, or None.
+        That is ``stored``, its saved expiry time, if the database has a clock. Otherwise it is `TOMBSTONE_S` seconds
+        after this client first read the tombstone. ``known`` is the same tombstone as previously read, or None.
         """
         ...
 

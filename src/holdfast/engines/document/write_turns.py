@@ -55,11 +55,10 @@ class WriteTurns:
 
     @contextlib.contextmanager
     def take(self, address: str, timeout_s: float, *, is_urgent: bool) -> Generator[None]:
-        """Return a context manager in which this thread may update the database record of the lock ``address``. The
-        client's other threads wait for their turn.
+        """Return a context manager that lets one thread of this client at a time update a lock's database record.
+        ``address`` is the lock's name.
 
-        Entering it raises `Unavailable` after waiting ``timeout_s`` seconds. Pass ``is_urgent=True`` to go
-        ahead of non-urgent threads.
+        Entering it waits up to ``timeout_s`` seconds, and then raises `Unavailable`. Urgent callers go first.
         """
         turn, until = self._turns.setdefault(address, _Turn()), monotonic() + timeout_s
         with contextlib.ExitStack() as stack:
@@ -74,11 +73,10 @@ class WriteTurns:
 
 
 def _acquire(lock: threading.Lock, turn: _Turn, address: str, until: float) -> bool:
-    """Acquire the mutex ``lock`` and return True. Return False without it if its holder is this very
-    thread, or seems to be stuck.
+    """Try to acquire the mutex ``lock``, and return whether that succeeded.
 
-    ``turn`` records which thread holds the mutex, and since when. Raises `Unavailable` at the deadline ``until``.
-    ``address`` names the guarded data in that error.
+    Give up and return False if the calling thread already holds it, or if its holder seems stuck. ``turn`` says who
+    holds it and since when. Raises `Unavailable` at the deadline ``until``.
     """
     if turn.thread == threading.get_ident():
         # This thread already holds the mutex, so waiting would deadlock. That happens when a signal handler interrupts

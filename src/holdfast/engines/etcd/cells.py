@@ -59,9 +59,8 @@ class CellHeader(NamedTuple):
 
     @property
     def reply(self) -> CellReply:
-        """The reply that the last successful write received, rebuilt from the metadata in etcd.
-
-        If the client resends that write, it gets this same reply again.
+        """The reply to send if a client retries its last successful write of a value in etcd. It is the
+        same as the original reply.
         """
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)
@@ -180,11 +179,10 @@ def _get(key: bytes, keys_only: bool = False) -> bytes:
 def _change_entries(
     changes: Sequence[Change], paths: dict[str, bytes], existing: dict[str, bool]
 ) -> tuple[list[bytes], str]:
-    """Translate ``changes`` to a dictionary that is stored in etcd into put and delete operations.
+    """Build the etcd put and delete operations that carry out ``changes``, a list of updates to a stored dictionary.
 
-    ``paths`` maps each dictionary key to its etcd key. ``existing`` says which keys exist, and is updated in place.
-
-    Return the operations, and a string with one digit per change: "1" if it has an effect, else "0".
+    Also return a string with one digit per change: "1" if it has an effect, else "0". ``paths`` maps dictionary keys to
+    etcd keys. ``existing`` says which keys exist, and is updated in place.
     """
     final: dict[str, bytes | None] = {}
     applied = ""

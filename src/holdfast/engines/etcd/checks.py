@@ -44,9 +44,7 @@ class KeyCondition(NamedTuple):
 
     @property
     def operation(self) -> bytes:
-        """Return an encoded etcd request that reads ``self.key``. Pass the result to `is_met` to test
-        whether the key is as expected.
-        """
+        """An encoded etcd request that reads ``self.key``. Pass the key-value pairs from etcd's reply to `is_met`."""
         return get(KeyRange(self.key), keys_only=not self.value)
 
     def is_met(self, kvs: Sequence[KeyValue]) -> bool:
@@ -59,12 +57,12 @@ class KeyCondition(NamedTuple):
 def admission_conditions(
     own: OwnClaim, queued: QueuedClaim, queue: ClaimQueue, blocker: bytes, is_last_blocker: bool
 ) -> list[KeyCondition]:
-    """Return a few etcd key checks that, if they all pass, prove that a waiting client now holds a lock. An empty list
-    means that the lock's whole queue must be read instead.
+    """Return conditions on etcd keys that prove that this client has got a lock, once the client ahead of it has left.
 
-    Call this when the etcd key ``blocker``, of a client ahead in ``queue``, has been deleted. ``is_last_blocker``
-    says whether only that client was in the way. ``queued`` is the waiting client's entry in the queue, and
-    ``own`` is its local copy.
+    ``blocker`` is the other client's key. ``is_last_blocker`` says whether nobody else is in the way. ``own`` and
+    ``queued`` both describe this client's entry in the lock's ``queue``.
+
+    An empty list means that the caller must read the whole queue to find out.
     """
     predecessor = queue.predecessor(queued)
     exists = KeyCondition(own.key, own.token)
@@ -81,7 +79,8 @@ def waiting_conditions(own: OwnClaim, blockers: Sequence[QueuedClaim]) -> list[K
     ``own`` is the client's entry in the lock's queue. ``blockers`` are the entries ahead of it that it waits for.
     """
     conditions = [KeyCondition(own.key, own.token), *(KeyCondition(one.key, one.token) for one in blockers)]
-    # Each condition costs one etcd read. If there are too many, return none: the lock's whole queue is then read.
+    # Each condition takes one read, and an etcd transaction allows only so many. If there are too many, return an empty
+    # list, which tells the caller to read the lock's whole queue instead.
     return conditions if len(conditions) <= MAX_READS else []
 
 
@@ -92,12 +91,12 @@ class ClaimCheck(NamedTuple):
 
     # The lock request to check.
     own: OwnClaim
-    # Tests on a few etcd keys, such as "this client's key still exists". They are a cheap substitute for reading the
-    # lock's whole queue. Empty if the whole queue has to be read.
+    # Conditions that reveal whether the client has the lock, such as "its etcd key still exists". The list is empty if
+    # the lock's whole queue must be read to find out.
     conditions: Sequence[KeyCondition]
-    # The result to report if all `conditions` are met: the client either holds the lock, or is still waiting for it.
+    # The state that the lock request is known to be in if all `conditions` are true, for example `State.WAITING`.
     state: State
-    # The protobuf-encoded etcd reads that fetch the keys in `conditions`, or else the lock's whole queue.
+    # The encoded read requests to send to etcd in order to learn whether the client has the lock.
     operations: list[bytes]
 
 

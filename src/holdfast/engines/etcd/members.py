@@ -44,8 +44,8 @@ class ClusterMembers:
         """Return the next request needed to set up a connection to the etcd server with the index ``member``: a login,
         then a version check. Return None if neither is needed.
         """
-        # On a new connection, log in first if the URL has a user name. A later call then returns the
-        # request for the server's version.
+        # Set up a new etcd connection one request at a time. If the URL has a user name, the login comes first. Then
+        # comes a check of the server's version.
         if self.target.user and not self.login:
             return authenticate(self.target.user, self.target.password)
         return None if member in self._supported else VERSION

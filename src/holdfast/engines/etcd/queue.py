@@ -123,9 +123,10 @@ class TurnstileKeys:
         return KeyRange(b"%bx/%b" % (self.base, quoted(claim_id)))
 
     def take_slot(self, taken: Collection[int] = ()) -> int:
-        """Reserve and return a number that makes the etcd key of a new entry in a lock's queue unique.
+        """Reserve and return a free slot number for a new entry in a lock's queue.
 
-        Avoid the numbers that this client is already using, and those in ``taken``, which other clients use.
+        The number becomes part of the entry's etcd key, to make the key unique. ``taken`` lists the
+        numbers that other clients use.
         """
         while self._free:
             # `pop` fails if another thread has emptied the list since the check above.
@@ -140,10 +141,10 @@ class TurnstileKeys:
         return slot
 
     def free_slot(self, slot: int, reusable: bool = True) -> None:
-        """Give back ``slot``, the number that made the etcd key of an entry in a lock's queue unique.
+        """Free the number ``slot``, which was part of the etcd key of an entry in a lock's queue.
 
-        This client may reuse the number for a later entry. Pass ``reusable=False`` to prevent that if
-        another client is using it.
+        The number is kept for a later entry. Pass ``reusable=False`` if another client
+        happened to pick the same number.
         """
         self._used.discard(slot)
         if reusable and len(self._free) < MAX_FREE_SLOTS:
@@ -163,9 +164,9 @@ class QueuedClaim(NamedTuple):
     # The etcd revision at which this entry's `key` was last modified, which happens only when it is
     # attached to an etcd lease.
     changed: int
-    # `lease` is the id of the key's etcd lease. After a keys-only read from etcd, that id may wrongly
-    # be 0, and `value` is empty.
+    # The id of the key's etcd lease. Do not rely on it after a keys-only read, for which etcd may report 0.
     lease: int
+    # The JSON stored under the etcd key. It is empty after a keys-only read.
     value: bytes
 
     def details(self) -> Any:
@@ -264,9 +265,10 @@ class ClaimQueue:
         return self.admitted < len(self.claims) or self.is_marked(claim)
 
     def is_marked(self, claim: QueuedClaim) -> bool:
-        """Return whether another client's try-lock has failed because of the lock holder ``claim``.
+        """Return whether a lock's holder has been told that another client wants the lock. ``claim`` is the holder's
+        entry in the lock's queue.
 
-        A client whose try-lock fails leaves a mark in etcd, to tell the holders that the lock is wanted.
+        A client tells the holders so by leaving a mark in etcd when its try-lock fails.
         """
         return claim.token <= self._marked
 
@@ -277,8 +279,8 @@ class ClaimQueue:
         weights = (self.claims[other].weight for other in range(position - 1, -1, -1))
         steps = rule.blockers(weights, claim.weight, claim.capacity)
         if not steps and self.admitted < position and not self.partial:
-            # While a semaphore is being resized, clients disagree on its size. This request fits the size that its
-            # client assumes. But an earlier request is still waiting under a smaller size, and must not be overtaken.
+            # A semaphore is being resized. For example, we count 5 permits and could go ahead, but an earlier client
+            # counts 3 and is still waiting. We must not overtake that client.
             first = self.claims[self.admitted]
             return [first, *self.blockers(first)]
         return [self.claims[position - 1 - step] for step in steps]

@@ -42,8 +42,8 @@ MAX_KEYS = 4096
 
 DELETED_AT_ONCE = 60
 
-# Each etcd lease is looked up by its TTL. This impossible TTL stands for a special lease, which is used only for
-# tombstones: etcd keys that record a lock's release.
+# A client keeps its etcd leases in a dict, keyed by TTL. One extra lease is for the records of released locks
+# (tombstones). Its dict key is -1, which no real TTL can equal.
 _TOMBSTONE_LEASE_KEY = -1.0
 
 if sys.platform == "linux":
@@ -120,11 +120,11 @@ class OwnClaim:
         # etcd watch that has silently stopped reporting changes.
         self.list_at = 0.0
         self.seen = 0  # the latest etcd revision at which this client was known to be waiting for the lock
-        # Tests that this client's etcd key and the keys of the clients blocking it still exist. If they all pass, the
-        # client is still waiting for the lock, and need not read the whole queue.
+        # A list of conditions on etcd keys. While they are all true, this client is still waiting for the lock.
+        # Checking them is cheaper than reading the lock's whole queue.
         self.waits_if: Sequence[Any] = ()
-        # Tests on etcd keys, to be run after a client ahead has left the queue. If they all pass,
-        # this client has got the lock.
+        # A list of conditions on etcd keys, set when an earlier client leaves the lock's queue. If they are all true,
+        # this client now holds the lock.
         self.admitted_if: Sequence[Any] = ()
         self.watches: dict[bytes, Any] = {}
 
@@ -146,8 +146,8 @@ class LinkState:
         self.space = space
         # Maps (lock name, request id) to this client's entry in that lock's queue.
         self.claims: dict[tuple[str, str], OwnClaim] = {}
-        # Lock requests that got no reply, and so may or may not have created a key in etcd. Each maps to the number
-        # that was reserved to make its key unique.
+        # Lock requests that got no reply, and so may or may not have created a key in etcd. The dict's values are the
+        # random numbers in those keys' names, so that a retry uses the same key.
         self.unanswered: dict[tuple[str, str], int] = {}
         self.leases: dict[int, EtcdLease] = {}
         # Locks with the same TTL share one etcd lease. This maps each TTL in seconds to the lease to use for new locks.
@@ -236,10 +236,10 @@ class LinkState:
         return EtcdLease(granted.id, granted.ttl_s, sent, granted.header.term)
 
     def extend(self, leases: Sequence[EtcdLease]) -> Operation[None]:
-        """Renew the given etcd leases with one keep-alive request.
+        """Renew the etcd ``leases`` with one keep-alive request.
 
-        Several locks can share one etcd lease. First delete the keys of locks that the client has not renewed in time,
-        so that the shared lease does not keep them alive.
+        Several locks can share one etcd lease, yet each has its own expiry time. Expired locks are deleted first, so
+        that the renewal does not keep them alive.
         """
         yield from self._delete_overdue(leases)
         sent = now()

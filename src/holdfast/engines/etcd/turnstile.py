@@ -46,8 +46,8 @@ class TurnstileOperations:
         resent = name in state.unanswered
         slot = own.slot if own else state.unanswered.get(name, -1)
         taken: set[int] = set()
-        # The etcd revision at which we last saw the lock available, or 0 at first. A try-lock succeeds only if nobody
-        # else has requested the lock since then, so it never ends up waiting.
+        # A try-lock must never end up waiting. So it joins the lock's queue only if nobody in the queue arrived after
+        # the etcd revision `seen`. The initial 0 therefore requires an empty queue.
         seen = 0
         for _ in range(TRIES):
             sent = now()
@@ -122,10 +122,10 @@ class TurnstileOperations:
         return self._status(own, queued, queue)
 
     def _mark_wanted(self, keys: TurnstileKeys, queue: ClaimQueue, lease: EtcdLease) -> Operation[None]:
-        """Record in etcd that this client wanted a lock but was refused, so that the holders can release it early.
+        """Tell a lock's holders that another client wants the lock, by writing a marker key to etcd.
 
         ``keys`` are the lock's etcd keys, and ``queue`` lists its holders and waiters. The
-        record expires with ``lease``.
+        marker expires with ``lease``.
         """
         # This is called when a non-blocking attempt was refused. Such an attempt leaves no entry in the queue, so write
         # a separate key for the holders to see.
@@ -140,8 +140,8 @@ class TurnstileOperations:
             own.renew(at)
             state.unanswered.pop((keys.turnstile.address, claim.id), None)
             return own
-        # Check whether the lock request's etcd key already uses one of our etcd leases. It does if we created the key
-        # ourselves, but never got the reply.
+        # We are taking over an existing etcd key for a lock, so it must be attached to one of our etcd leases. It
+        # already is if we created the key ourselves and the reply got lost.
         lease = state.leases.get(queued.lease)
         if lease is None:
             lease = yield from state.lease(claim.ttl_s)
@@ -192,8 +192,7 @@ class TurnstileOperations:
                 tried = True
                 (reply,) = yield [txn([created_at(key, own.token)], [delete(key)])]
             if isinstance(reply, Unavailable):
-                # `leaving` means that a delete may have reached etcd. This one certainly was not executed, so restore
-                # the flag's earlier value, which is saved in `tried`.
+                # `Unavailable` guarantees that etcd did not execute the delete. So undo the `own.leaving = True` above.
                 own.leaving = tried
             if not state.has_expired(own.lease, reply) and checked(reply).succeeded:
                 state.remove(own)
@@ -292,9 +291,9 @@ class TurnstileOperations:
             return keys, (keys.base, True), [get(keys.claims), keys.listing[1]]
         alone = own.admitted and claim.weight >= turnstile.capacity
         watched = own.wanted or (now() < own.list_at and self.watcher is not None and self.watcher.is_watching(own))
-        # Read only this client's own key if it need not check for waiters. That applies to a sole holder that learns of
-        # waiters by other means, and to a group member that holds no permits. Reading the whole queue from every client
-        # would have quadratic cost.
+        # Reading a lock's whole queue is costly, so read only our own etcd key where that is enough. It is enough for a
+        # sole holder that already knows of waiters or watches for them. It is also enough for an entry that only
+        # records membership of a group.
         if (alone and watched) or (turnstile.announces and not claim.weight):
             return own.keys, (own.key, False), [get(KeyRange(own.key), keys_only=True)]
         # An etcd watch can fail silently, so read the lock's whole queue now, and again in `claim.ttl_s` seconds.
@@ -326,14 +325,14 @@ class TurnstileOperations:
 def _enter(keys: TurnstileKeys, key: bytes, claim: Claim, lease: EtcdLease, seen: int | None) -> EtcdRequest:
     """Return the etcd request that adds an entry to the queue of a lock.
 
-    For a try-lock, ``seen`` is the etcd revision at which the lock was last available. Otherwise it is None.
+    ``seen`` is None for a blocking attempt. For a try-lock it is an etcd revision: the request fails if anyone in the
+    queue arrived after that revision.
     """
-    # The transaction below requires both of these etcd keys to be absent. `own` is the key to create. `tombstone`
-    # exists if the client has already withdrawn this lock request, and stops a delayed copy from taking the lock.
+    # `own` is the etcd key to create for this lock request. The key `tombstone` exists if the request has been
+    # cancelled, for example while it was delayed in the network. The transaction fails if either key exists.
     own, tombstone = KeyRange(key), keys.tombstone(claim.id)
-    # Add the entry to the queue only under the conditions `others`. For a blocking attempt, `seen` is None, and all
-    # queued clients must agree on the lock's number of permits. For a non-blocking attempt, `seen` is the etcd revision
-    # at which the lock was available. Nobody may have joined the queue since, or the attempt could end up waiting.
+    # A blocking attempt (`seen` is None) requires that all queued clients agree on the lock's number of permits. A
+    # try-lock must never wait, so it requires that nobody has joined the queue since the etcd revision `seen`.
     others = keys.same_capacity if seen is None else [created_before(keys.claims, seen + 1)]
     value = b'{"id":%b,"owner":%b,"payload":"%b","entered_at":%.3f}' % (
         _json(claim.id), _json(claim.owner), base64.b64encode(claim.payload), wall(),

@@ -101,8 +101,8 @@ class ClaimWatcher:
     def _on_deletion_for_first(
         self, own: OwnClaim, blocker: bytes, admitted_if: Sequence[KeyCondition]
     ) -> WatchCallback:
-        # We are next in line: we get the lock when the etcd key `blocker` is deleted, provided that our own key still
-        # exists. To see which was deleted first, we use one watch for both. etcd does not order events across watches.
+        # We get the lock when the etcd key `blocker` is deleted, unless our own key was deleted before. So the order of
+        # the two deletions matters. etcd keeps events in order only within one watch, so one watch covers both keys.
         check = self._on_deletion(own, blocker, admitted_if)
 
         def on_events(events: list[WatchEvent] | None) -> None:

@@ -88,7 +88,9 @@ class KeyWatch:
         # that case, call `self.callback(None)` to tell the watch's owner to read the keys again.
         from_now, restarted = self._starts_from_now, self._starts > 1
         missed = restarted or (from_now and not 0 < revision < self.revision)
-        if missed:  # Earlier events may be lost (etcd-io/etcd#18089), so trust only those after `revision`.
+        if missed:
+            # An etcd watch can silently skip changes from before it started (etcd-io/etcd#18089). So count on it to
+            # report every change only after `revision`, at which it started.
             self.complete_from = revision or MAX_REVISION
         if from_now or not self.revision:
             self.revision = max(self.revision, revision + 1)

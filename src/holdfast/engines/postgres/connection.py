@@ -283,8 +283,8 @@ class PostgresConnection:
         for result in results:
             if result.status == ERROR:
                 if len(results) > 1:
-                    # A statement on its own gives one result. Several results mean that we sent a BEGIN with it, so a
-                    # failed transaction is still open.
+                    # The statement failed. If it was sent together with a BEGIN, there are several results, and the
+                    # open transaction must be rolled back.
                     self._roll_back()
                 return result
         return results[max(0, len(results) - 2)] if results else self.unknown_outcome("it sent no result")

@@ -77,10 +77,10 @@ class PostgresLink:
         raise AssertionError("unreachable")
 
     def _enter(self, request: Request[T], turn: TurnWait, until: float) -> T:
-        """Send ``request``, which asks for a lock, and return the result by the deadline ``until``.
+        """Send the lock request ``request`` to PostgreSQL, and return the result by the deadline ``until``.
 
-        If the caller has to wait for the lock, it normally waits on the connection that sent the request. That
-        connection is then stored in ``turn``, the state of the wait, instead of going back to the pool.
+        If the lock is busy, the connection may be kept out of the pool to wait for it. The caller then finds the
+        connection in ``turn.connection``.
         """
         try:
             with (borrowed := _BorrowedConnection(self._pool, until)) as connection:
@@ -98,8 +98,8 @@ class PostgresLink:
     def _pass_on(self, request: Request[T], own: PostgresConnection, until: float) -> T:
         """Release a lock by sending ``request``, and wake the next waiting client. ``until`` is the deadline.
 
-        ``own`` must be the PostgreSQL connection that asked for the lock, because the next client's query
-        is blocked by that session.
+        ``own`` must be the connection that acquired the lock. It holds a PostgreSQL advisory lock on which
+        the next client is blocked.
         """
         with _BorrowedConnection(self._pool, until, own) as connection:
             (reply,) = connection.exchange([self._turns.passing_on(request.body, connection)], _left_s(until))

@@ -168,10 +168,9 @@ class SignalSource:
                 )
 
     def note(self, request: Request[Any], outcome: Any) -> None:
-        """Keep track of which locks this client holds or waits for, given a finished ``request`` and its ``outcome``.
+        """Update the set of locks that this client would lose if its PostgreSQL connection broke.
 
-        This matters only with the option ``ends_with_connection``, under which a broken PostgreSQL connection
-        costs the client those locks.
+        ``request`` has just finished with ``outcome``. Do nothing unless the option ``ends_with_connection`` is on.
         """
         if self._target.ends_with_connection and request.op in ("enter", "leave"):
             claim = request.body[1][1].decode()

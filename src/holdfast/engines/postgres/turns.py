@@ -98,8 +98,8 @@ class TurnWaits:
     def __init__(self, pool: PostgresPool) -> None:
         self.deliver: Deliver = lambda signal: None
         self._pool = pool
-        # Only one thread per client may wait for a lock in a blocking query. It stores its state here, under the key
-        # "". Threads compete for that key with `dict.setdefault`, which is atomic.
+        # The state of the one thread that is currently blocked in PostgreSQL waiting for a lock, if any. This is a dict
+        # with the single key "", so that a thread can claim the spot atomically with `setdefault`.
         self._turns: dict[str, TurnWait] = {}
         self._threads = threading.local()
         # The id of the thread that is currently running the callback `self.deliver`, or 0 if none is.
@@ -120,8 +120,8 @@ class TurnWaits:
         if (nowait, weight, capacity, channel, tied) != (b"f", b"1", b"1", b"", b"f"):
             return None
         if address is None or b":semaphore:" in address:
-            # Waiting for just the client ahead works only if a lock has a single holder. A semaphore can have several.
-            # Even one with a single permit may be given more later.
+            # Rule out semaphores. This way of waiting watches only the previous client in the queue, but any of a
+            # semaphore's holders can free a permit. Even a one-permit semaphore may be enlarged later.
             return None
         turn = TurnWait()
         return turn if self._turns.setdefault("", turn) is turn else None
@@ -130,8 +130,8 @@ class TurnWaits:
         address, claim, _, _, ttl, _, _, inbox, _, owner, payload = call[1]
         calls: list[Call] = [(ENTER_IN_TURN, (address, claim, ttl, inbox, owner, payload))]
         if connection.turn is not None:
-            # This connection still holds an advisory lock from an earlier request, and we allow only one per
-            # connection. Releasing it early is safe, because it only serves to wake a waiting client.
+            # We allow each connection only one PostgreSQL advisory lock, so release the one left from an earlier
+            # request. That is safe: we use advisory locks only as wake-up signals, not for mutual exclusion.
             calls.insert(0, release_turn_lock(connection))
         reply = connection.exchange(calls, timeout_s, last=(AWAIT_TURN, (address, b"%d" % (WAIT_S * 1000))))[-1]
         if not _waits_for_turn(_text(reply)) and not connection.closed:
@@ -210,8 +210,8 @@ class TurnWaits:
         if result is not None and turn is not None and connection is not None:
             turn.connection = None
             self._pool.give_back(connection)
-            # The query that waited for the lock has returned, so report its result. If the lock was not granted, report
-            # `NUDGE`, which tells the waiting thread to ask the server again.
+            # PostgreSQL has answered our blocking query for the lock, so pass the answer to the waiting thread. The
+            # default answer, `NUDGE`, means "ask the server again".
             self._delivering = threading.get_ident()
             try:
                 for kind in _SIGNALS.get(_text(result), (model.NUDGE,)):
@@ -220,10 +220,11 @@ class TurnWaits:
                 self._delivering = 0
 
     def interrupt(self) -> None:
-        # A thread that is delivering a notification is awake, so it need not wake itself.
+        # Skip the wake-up if the thread that waits for the lock is calling us from its own `deliver`
+        # callback. It is already awake.
         if threading.get_ident() != self._delivering:
-            # Wake the thread that waits for a lock. A signal handler in that same thread needs this too, because
-            # Python resumes the wait after the handler returns.
+            # Wake the thread that waits for a lock, by writing to a socket that it watches. Do so even from a signal
+            # handler in that thread, because Python resumes the wait when the handler returns.
             with contextlib.suppress(OSError):  # the socket's buffer is full, so the thread wakes anyway
                 self._wake_sender.send(b"\0")
 
@@ -257,9 +258,8 @@ class TurnWaits:
 
 
 def _waits_for_turn(reply: bytes) -> bool:
-    """Return whether this client should wait for a lock in a blocking PostgreSQL query.
-
-    ``reply`` is the server's answer to the client's request for the lock.
+    """Return whether ``reply``, PostgreSQL's answer to a lock request, tells this client to block until the client
+    ahead of it leaves the queue.
     """
     return reply.split()[5:] not in ([], [b"0"])
 

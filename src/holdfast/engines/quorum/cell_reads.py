@@ -99,10 +99,10 @@ def _age_key(reply: Sequence[Any]) -> tuple[int, int, int, int, bytes]:
 
 
 def _snapshot(reply: Sequence[Any], fenced: Sequence[Any]) -> CellSnapshot:
-    """Combine the replies of two Redis servers into the result of reading a replicated value.
+    """Build the result of reading a value that is replicated on several Redis servers.
 
-    ``reply`` supplies the data. ``fenced`` is the reply with the highest fencing token, and supplies the latest lock
-    holder. The two can differ, because some servers may not know that holder yet.
+    ``reply`` is from the server whose data is returned. ``fenced`` is from the server with the highest fencing token,
+    which knows best who may write the value now.
     """
     if reply[5] or reply[3] == b"0":
         return CellSnapshot()

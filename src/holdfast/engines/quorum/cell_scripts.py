@@ -85,20 +85,19 @@ def _script(body: str) -> Script:
     return Script(LAYOUT_LINE, NODE, _CELL, body)
 
 
-# Each script below runs on one Redis server, and works on a value that only a lock's holder may write.
-# Except in READ, the first four arguments identify that holder:
+# The Lua scripts below work on one Redis server's copy of a value that only a lock's holder may write.
+# Those that write take four arguments that identify the holder:
 #   1. the name of the lock
 #   2. the holder's fencing token
 #   3. the id of the holder's lock request
-#   4. a counter that breaks ties between equal tokens
+#   4. how many times the holder has registered as the value's writer
 
-# This script stores a lock holder's fencing token with a value, so that earlier holders can no longer write it.
-# The reply is a list:
-#   1. 1 for success, 0 if a later holder has taken over, 2 if a different lock protects the value
-#   2. the fencing token that is stored now
-#   3-6. the value's version, in four fields
-#   7. 0 if this server has lost data that may have included the value, else 1
-#   8. the value, or the name of that different lock
+# This script raises the fencing token that is stored with a value, which locks out earlier writers. It returns:
+#   1. the outcome: 1 for success, 0 if the caller's token is outdated, 2 if the token is from the wrong lock
+#   2. the token that is stored now
+#   3-6. the last write's token, registration count, version number and id
+#   7. 1 if this server's copy can be trusted, 0 if it may have been lost
+#   8. the value (for outcome 2, the name of the right lock)
 RAISE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return {2, token, at, within, version, '', 1, turnstile} end
 local accepted = same or newer()
@@ -107,11 +106,10 @@ return {accepted and 1 or 0, accepted and ARGV[2] or token, at, within, version,
   accepted and value()}
 """)
 
-# A new lock holder runs this script before it writes a replicated value. The script is a compare-and-set on the
-# value's version, and leaves the data unchanged. It returns 1 on success, else 0. The arguments are:
-#   1-4. the lock holder
-#   5-8. the expected version
-#   9. the new version number
+# This script marks a replicated value as written by a new lock holder, without changing the data. This copy then
+# outranks any half-finished write of an earlier holder.
+#
+# Arguments 5-8 must match the last write's metadata, and argument 9 is the new version number. Returns 1 on success.
 COMMIT = _script(r"""
 if not same then return 0 end
 if at == ARGV[2] and within == ARGV[4] then return 1 end
@@ -129,11 +127,11 @@ return {at, within, version, op or '', applied or '', content and 1 or 0, conten
   turnstile or '', token or '0', claim or '', opening or '0', call('HGETALL', entries)}
 """)
 
-# This script overwrites a replicated record with a copy from another Redis server, and returns 1 on success.
-# The arguments are:
-#   1-4. the lock holder that is writing
+# A writer runs this script on a Redis server that has missed a write, to replace its whole copy of a replicated record.
+# It returns 1 on success. The arguments are:
+#   1-4. the writer's lock name, fencing token, lock request id and registration count
 #   5. the version number
-#   6 and up. the copy, as encoded by `CellContent.body`
+#   6 and up. the record's data
 RESTORE = _script(r"""
 if turnstile and turnstile ~= ARGV[1] then return 0 end
 if not same and not newer() then return 0 end
@@ -141,9 +139,8 @@ if at == ARGV[2] and within == ARGV[4] and tonumber(version) >= tonumber(ARGV[5]
 return copy(ARGV[2], ARGV[4], 5)
 """)
 
-# This script does read repair: it stores a copy of a value from another Redis server, and returns 1 if this server
-# is then up to date. It refuses if a newer lock holder has taken over the value, since the copy could conflict
-# with what that holder read.
+# This script does read repair: it replaces this server's outdated copy of a value, and returns 1 on success. It refuses
+# if a newer writer has registered here, because that writer may already rely on different data.
 WRITE_BACK = _script(r"""
 local function later(token, opening)
   local ahead = tonumber(token) - tonumber(ARGV[5])
@@ -160,13 +157,16 @@ return copy(ARGV[5], ARGV[6], 7)
 """)
 
 # This script updates a lock-protected record, which consists of a value and a dictionary. The arguments are:
-#   1-4. the lock holder that is writing
+#   1-4. the writer's lock name, fencing token, lock request id and registration count
 #   5. the expected version
 #   6. a unique id, so that a retry is not applied twice
 #   7-8. whether to replace the value, and the new value
 #   9 and up. the updates to the dictionary
-# The reply is {outcome, stored fencing token, version, a success flag for each update}. The outcome is 1 for success,
-# 0 if another holder has taken over, or 3 if this server has missed an earlier write.
+#
+# The reply is {outcome, stored fencing token, version, a success flag for each update}. The outcomes are:
+#   1: success
+#   0: another writer has taken over
+#   3: this server has missed an earlier write
 PUT = _script(r"""
 if not same then
   local missed_it = not dropped and (not turnstile or turnstile == ARGV[1]) and newer()

@@ -104,10 +104,10 @@ def _nodes_with(replies: Replies, outcome: int) -> list[int]:
 
 
 class ChosenCopy:
-    """Remembers which copy of a replicated value a new lock holder has accepted as the current one.
+    """The copy of a replicated value that a client has chosen as the basis for its writes.
 
-    The servers' copies may differ, so the holder picks the newest before it writes. ``content`` is that copy's data,
-    and ``newest`` is its version.
+    The servers' copies may differ, so the client chooses the most recent one. ``content`` is its data, and
+    ``newest`` is its version.
     """
 
     __slots__ = ("content", "newest")
@@ -118,14 +118,13 @@ class ChosenCopy:
 
 
 def open_cell(size: int, keys: bytes, fence: Fence, choice: ChosenCopy) -> Operation[CellReply]:
-    """Make the caller the only client that may write a replicated value. Return a reply with
-    the newest copy of the value.
+    """Make the caller the only client that may write a replicated value, and return the current value.
 
     - ``size``: the number of Redis servers. A majority must agree.
     - ``keys``: where Redis stores the value.
     - ``fence``: the caller's lock and fencing token.
-    - ``choice``: records which copy was picked. Pass the same object on a retry, because the first attempt may already
-      have overwritten other copies.
+    - ``choice``: state to keep between retries. Pass the same object each time, so that every attempt settles on the
+      same version of the value.
     """
 
     def raised(replies: Replies) -> list[int]:
@@ -155,8 +154,8 @@ def open_cell(size: int, keys: bytes, fence: Fence, choice: ChosenCopy) -> Opera
     if begun := newest[:2] == (fence.token, fence.opening):
         version = newest[2]
     else:
-        # Continue from the newest version that any server has. A retry must stick to the first attempt's choice,
-        # because that attempt may already have overwritten the other versions.
+        # The servers' copies of the value may differ, so pick the newest. If the caller is retrying this function, keep
+        # the earlier pick: it may already have been written to some servers.
         newest = choice.newest = choice.newest or newest
         version = newest[2] + 1
     has = [node for node, stamp in stamps.items() if stamp == newest]
@@ -187,17 +186,16 @@ def stamp_of(parts: Sequence[bytes]) -> Stamp:
 def _commit(
     size: int, keys: bytes, fence: Fence, newest: Stamp, version: int, lacks: Sequence[int], content: CellContent | None
 ) -> Operation[None]:
-    """Store the newest copy of a replicated value on a majority of the Redis servers, under a new
-    lock holder's fencing token.
+    """Rewrite a replicated value on a majority of the Redis servers, with the caller's fencing token.
 
-    Unfinished writes by earlier holders have lower tokens, so they can no longer replace that copy.
+    This keeps half-finished writes with older tokens from resurfacing later.
 
     - ``size``: the number of servers.
     - ``keys``: where Redis stores the value.
-    - ``fence``: the new holder's lock and token.
-    - ``newest``: the copy's old version.
-    - ``version``: its new version number.
-    - ``lacks``: the servers that do not have the copy yet.
+    - ``fence``: the caller's lock and token.
+    - ``newest``: the value's version before the rewrite.
+    - ``version``: its version number afterwards.
+    - ``lacks``: the servers whose copy is outdated or missing.
     - ``content``: the data to send to those servers.
     """
     at, within, before, op = newest
@@ -242,9 +240,10 @@ class CellContent(NamedTuple):
         return cls(stamp_of(dump[:4]), applied, value if has_value else None, fence, entries)
 
     def body(self, *, op: bool) -> list[bytes]:
-        """Encode this replicated record as Lua script arguments, for copying it to a Redis server that lacks it.
+        """Encode this record as Lua script arguments, for copying it to another Redis server.
 
-        With ``op``, include the id and the result of the last write, so that the server can answer a retry of it.
+        The keyword argument ``op=True`` adds the id and result of the last write. The server needs them to recognize
+        a duplicate of that write.
         """
         last = (self.stamp[3], self.applied) if op else (b"", b"")
         return [self.value or b"", b"0" if self.value is None else b"1", *last, *self.entries]

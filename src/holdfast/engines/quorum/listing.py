@@ -48,10 +48,9 @@ def _is_complete(replies: Replies) -> bool:
 
 
 def look(size: int, turnstile: Turnstile, body: Any) -> Operation[Snapshot]:
-    """Return the holder and the waiters of a lock, according to a majority of the Redis servers.
+    """Ask all ``size`` Redis servers who holds a lock and who waits for it. Return what a majority reports.
 
-    ``size`` is the number of servers, and ``turnstile`` identifies the lock. ``body`` is the Redis command that asks
-    one server for the lock's holder and waiters.
+    ``turnstile`` is the lock, and ``body`` is the encoded query to send.
     """
 
     def enough(replies: Replies) -> bool:

@@ -238,11 +238,11 @@ class QuorumNodes(NodeGroup[int]):
     def with_readmission(
         self, start: Callable[[QuorumNodes], Operation[T]], is_late: Callable[[], bool]
     ) -> Operation[T]:
-        """Run the generator ``start(self)``, which sends requests to a quorum of Redis servers, and return its result.
+        """Run an operation on a quorum of Redis servers, and return its result. ``start`` creates the operation.
 
-        Servers that have lost their data are left out of the quorum for a while. This method first tries to
-        bring them back. If the requests fail while one is still left out, it does both steps once more,
-        unless ``is_late()`` is true.
+        First, try to readmit any server that was excluded from the quorum after losing its data.
+
+        If the operation fails while a server is still excluded, try once more, unless ``is_late()`` reports a timeout.
         """
         if self._may_readmit():
             yield from self.readmit()

@@ -101,10 +101,9 @@ class ClaimRequests(Protocol):
 
     @property
     def undo(self) -> Any:
-        """The request that cleans up after a failed attempt to get a lock from a majority of the Redis servers.
+        """The Redis command that rolls back an attempt to acquire a lock, when too few servers have granted it.
 
-        A server that granted the lock to that attempt releases it. If the request arrives late, it does not release a
-        lock from a later attempt.
+        It releases only what this attempt acquired, so it is harmless if it arrives late.
         """
         ...
 
@@ -130,10 +129,9 @@ def granted(replies: Replies) -> dict[int, int]:
 
 
 def agreed(numbers: Iterable[int], size: int) -> int | None:
-    """Return the fencing token that the Redis servers agree on for a lock, or None if they do not agree.
+    """Return the highest fencing token in ``numbers`` if it came from a majority of the ``size`` servers, else None.
 
-    ``numbers`` has one token from each server that granted the lock. They agree if a majority of all ``size`` servers
-    gave the highest of those tokens.
+    For example, with three servers, [7, 7, 6] gives 7, but [7, 6, 6] gives None.
     """
     numbers = list(numbers)
     highest = max(numbers, default=0)
@@ -239,18 +237,18 @@ def leave(size: int, body: Any) -> Operation[bool]:
 
 
 class RestoredClaim(Protocol):
-    """An interface for restoring a held lock on a Redis server that has lost it.
+    """A builder of the request that writes a held lock back to one Redis server.
 
-    A lock stays valid as long as a majority of the servers has it. Renewing the lock repairs the other servers, with a
-    request that this object builds.
+    A client needs its lock on only a majority of the servers. If one server loses the lock, as in a restart, the next
+    renewal sends it this request.
     """
 
     def regrant(self, token: int, strict: bool) -> Any:
-        """Build the request that restores this client's lock, with its fencing ``token``, on a
-        Redis server that has lost it.
+        """Build the request that restores this client's lock and its fencing ``token`` on a Redis
+        server that has lost them.
 
-        The server refuses if it has issued a higher token since. With ``strict``, it also refuses if it was told of a
-        higher token when it rejoined after losing its data.
+        The server refuses if it has issued a higher token. With ``strict``, it also refuses if it may have
+        done so before a data loss.
         """
         ...
 
@@ -315,10 +313,10 @@ def _common(numbers: Mapping[int, int], size: int) -> int:
 
 
 def _renewed(votes: Replies, claim: RestoredClaim, token: int) -> Operation[ClaimStatus | None]:
-    """Derive the status of one lease from each Redis server's reply to its renewal (``votes``). Return None if
-    the replies are inconclusive.
+    """Finish renewing a lease on several Redis servers. Return its status, or None if that is uncertain.
 
-    If some servers have lost the lease, this function may also restore it there.
+    ``votes`` has each server's reply to the renewal. Servers that no longer have the lease are sent
+    it again, if that is safe.
     """
     size, numbers = len(votes), _held(votes)
     free = [node for node, vote in enumerate(votes) if parts(vote)[:2] == [b"-", b"1"]]

@@ -71,16 +71,16 @@ def readmit(size: int, requests: ReadmissionRequests, known_ms: float) -> Operat
     if not forgot or len(states) < majority(size):
         return
     if len(sure) < majority(size) and size - len(forgot) >= majority(size):
-        # A server that lost its data should be brought up to date from a majority of intact servers. Such a majority
-        # may exist, but has not answered yet. Try again later.
+        # Do not readmit any server yet. Its lost state should be rebuilt from a majority of servers that still have
+        # their data, and too few of those have answered so far.
         return
     known = sure if len(sure) >= majority(size) else list(states.values())
     # Find the highest fencing token issued so far. A server that lost its data must continue above
     # it, or tokens could repeat.
     highest = max(state.highest for state in known)
     longest_ms = max(known_ms, *(state.longest_ms for state in known))
-    # `whole` tells a server that rejoins after a data loss that it is not missing any application data. Only lock
-    # holders write such data. So if no lock was ever granted (the highest fencing token is 0), there was none to lose.
+    # `whole` is True if the data loss cannot have affected any of the application's values. Writing a value requires a
+    # fencing token, so none exist if no token was ever issued.
     whole = highest == 0
     ready = {
         node: requests.admit(state.since, highest, longest_ms, whole)

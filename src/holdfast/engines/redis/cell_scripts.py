@@ -18,13 +18,14 @@ local layout, turnstile, token, claim, opening, version, op, applied = unpack(fo
 if layout and layout ~= LAYOUT then return 'L ' .. layout end
 """
 
-# This script makes a lock holder the only client that may write a stored value. The reply is a list:
+# This script saves the caller's fencing token next to a stored value. Writes with older tokens are refused from then
+# on. The reply is a list:
 #   1. 1 if accepted, 0 if refused
 #   2. the value's version
-#   3. the fencing token of the client that may write now
+#   3. the fencing token that is saved now
 #   4. the value, or nil
-#   5. an empty string
-#   6. 1 if the caller holds the wrong lock
+#   5. unused by this script
+#   6. 1 if the caller's token is from a different lock than the one that protects the value
 #   7. the name of the lock that protects the value
 OPEN = Script(
     LAYOUT_LINE,
@@ -49,8 +50,8 @@ return {accepted and 1 or 0, tonumber(version), token, accepted and call('HGET',
 """,
 )
 
-# This script applies a lock holder's updates to a stored record. Its reply has the same format as that of `OPEN`
-# above, except that item 5 has a success flag for each updated key.
+# This script updates a stored record, if the caller's fencing token and expected version both match. The reply is:
+# {1 if accepted, version, saved token, unused, a success flag for each updated key, unused, name of the record's lock}.
 PUT = Script(
     LAYOUT_LINE,
     _CELL,

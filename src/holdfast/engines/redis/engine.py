@@ -156,11 +156,12 @@ class RedisEngine:
         - ``turnstile``: the lock.
         - ``claim``: the details of this attempt, such as its id and TTL.
         - ``nowait``: do not join the queue.
-        - ``direct`` (keyword only): skip the check for a hidden Redis cluster, which a client's
-          first request normally makes.
+
+        A client's first request also detects whether the server is a Redis cluster. The keyword argument
+        ``direct=True`` skips that.
         """
-        # Some services look like a single Redis server, but are really a cluster and need different key names. Until we
-        # know which kind this is, use `_first_enter`, which finds out.
+        # A cluster needs special key names, to keep all keys of a Lua script in one hash slot. Some clusters look like
+        # a single server, so the client's first lock request also tests for that.
         if not self._keys.is_settled and not direct:
             return Request("enter", partial(self._first_enter, turnstile, claim, nowait), same)
         if is_exclusive(turnstile):

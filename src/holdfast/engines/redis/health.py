@@ -363,6 +363,7 @@ def _call_at(engine: RedisEngine, slots: SlotMap, node: Address) -> bytes:
             if slots.owner(slot_of(call)) == node:
                 return call.by_sha()
         except Unavailable:
-            # We need a key that is stored on `node`. No node serves this key's hash slot, so try the next key.
+            # The cluster has no owner for this test key's hash slot. Keep looking for a key that gets routed to
+            # `node`, the server to be probed.
             continue
     return b""

@@ -43,8 +43,10 @@ class RedisTurnstileKeys(NamedTuple):
 
 
 class RedisLockKeys:
-    """A client's cache for one exclusive lock on Redis: the encoded key names, and details of its last request
-    that speed up the next one.
+    """The Redis key names of one exclusive lock, encoded once for reuse.
+
+    The object also caches how this client last acquired the lock, such as the encoded arguments
+    and whether it had to wait.
     """
 
     __slots__ = ("alone", "alone_until", "arguments", "both", "last", "lock", "queues")
@@ -58,8 +60,8 @@ class RedisLockKeys:
         self.alone = ""
         # Whether this client had to wait the last time it asked for the lock.
         self.queues = False
-        # The time at which this client's lease expires, if it got the lock with nobody else waiting. Until then it may
-        # release the lock with a plain HDEL instead of a Lua script.
+        # When this client's lease on the lock expires. Releasing an uncontended lock has a fast path, which may be
+        # used only before this time.
         self.alone_until = 0.0
         # The parameters of the last lock request.
         self.last: tuple[object, ...] = ()
@@ -130,8 +132,8 @@ class RedisKeys:
         """Return the five Redis keys that store the queue of the lock named ``address``,
         encoded as Lua script arguments.
         """
-        # Do not cache the result. A listing of all locks calls this once for each, and would only fill a
-        # cache with rarely used names.
+        # The result is not cached on purpose. This method is used to list all locks, so most
+        # names are needed only once.
         return _pack_five(self._name(address).encode())
 
     def pack_lock(self, address: str) -> bytes:

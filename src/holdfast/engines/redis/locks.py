@@ -81,10 +81,10 @@ def with_argument(call: ScriptCall, argument: bytes) -> ScriptCall:
 
 
 def is_exclusive(turnstile: Turnstile) -> bool:
-    """Return whether the argument describes an ordinary exclusive lock, which Redis can store in an optimized format.
+    """Return whether ``turnstile`` is a plain mutex of the application, as opposed to a semaphore, for example.
 
-    Semaphores and groups do not count. Nor do holdfast's internal locks, which must stay readable for
-    older versions of holdfast.
+    Only those use the optimized Redis storage format. holdfast's own internal locks do not, because older releases
+    must be able to read them.
     """
     return (
         turnstile.kind == "lock"
@@ -150,7 +150,7 @@ class EnterCall(LockCall):
         self.ready = b"*9\r\n%b%b" % (self.script.by_sha, self.rest)
 
     def other(self) -> ScriptCall:
-        return self.requests.enter_other(self.turnstile, self.claim, self.nowait)
+        return self.requests.enter_old_format(self.turnstile, self.claim, self.nowait)
 
     def parse(self, reply: bytes) -> ClaimStatus:
         """Parse Redis's reply to a request to acquire an exclusive lock.
@@ -158,8 +158,8 @@ class EnterCall(LockCall):
         Raises `Misuse` if other clients have configured the same lock to allow several holders.
         """
         if reply[:2] == b"1 " and reply[-4:] == b" 0 0":
-            # This client got the lock and nobody is waiting, so a plain HDEL will be enough to release it. Also record
-            # when the lease expires, because HDEL would not notice that.
+            # We got the lock, and nobody is waiting. Remember that: until the lease expires, we can try a fast release
+            # with a single HDEL instead of a Lua script.
             keys, claim = self.keys, self.claim
             keys.alone, keys.alone_until, keys.queues = claim.id, now() + claim.ttl_s, False
             return ClaimStatus(State.ADMITTED, int(reply[2:-4]))
@@ -225,9 +225,9 @@ class LockRequests:
         look: Callable[[Turnstile], ScriptCall],
     ) -> None:
         self._keys = keys
-        # These callbacks acquire, release and inspect a lock in holdfast's older data format. They are the fallback
-        # for sharing a Redis server with clients that run an old version of holdfast.
-        self.enter_other, self._leave_other, self._look_other = enter, leave, look
+        # Old releases of holdfast store locks in a different format in Redis. To share locks with such clients, we
+        # acquire, release and inspect them through these three functions.
+        self.enter_old_format, self._leave_old_format, self._look_old_format = enter, leave, look
         self._expects_older = expects_older()
         self.has_met_older = self._expects_older
         """Whether other clients seem to be running the first version of holdfast. If so, this client first tries that
@@ -270,7 +270,7 @@ class LockRequests:
         """
         keys, id = self._keys.of_lock(turnstile.address), claim_id.encode()
         packed = b"%b$%d\r\n%b\r\n%b" % (keys.both, len(id), id, _YES if tombstone else _NO)
-        other = partial(self._leave_other, turnstile, claim_id, tombstone)
+        other = partial(self._leave_old_format, turnstile, claim_id, tombstone)
         return self._first(PlainLockCall(lock_scripts.LEAVE_LOCK, 5, packed, self, other))
 
     def renew(self, batch: Sequence[tuple[Turnstile, Claim]]) -> Request[dict[str, ClaimStatus]]:
@@ -285,7 +285,7 @@ class LockRequests:
 
     def look(self, turnstile: Turnstile) -> Request[Snapshot]:
         packed = bulk("1") + self._keys.of_lock(turnstile.address).lock
-        call = PlainLockCall(lock_scripts.LOOK_LOCK, 2, packed, self, partial(self._look_other, turnstile))
+        call = PlainLockCall(lock_scripts.LOOK_LOCK, 2, packed, self, partial(self._look_old_format, turnstile))
         return Request("look", self._first(call), partial(parse_snapshot, turnstile))
 
     def _first(self, call: LockCall) -> ScriptCall:

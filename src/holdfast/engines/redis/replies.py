@@ -65,8 +65,8 @@ def parse_renewed(ids: list[str]) -> Callable[[bytes], dict[str, ClaimStatus]]:
     """Return a function that parses Redis's reply to a request that renews the leases ``ids``. The function returns the
     status of each lease by its id.
     """
-    # The reply has four fields per lease. Skip a lease whose first field is "L": it was not renewed, because Redis
-    # stores it in a format that needs a different script.
+    # The reply has four fields per lease. The first is "L" if Redis could not renew that lease, because it is stored in
+    # an unexpected format. `parse` leaves such leases out of its result.
 
     def parse(reply: bytes) -> dict[str, ClaimStatus]:
         fields = reply.split(b" ")

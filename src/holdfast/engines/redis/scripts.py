@@ -307,10 +307,10 @@ end
 
 # This script adds a client to a lock's queue.
 #
-# ARGV[11] is optional. It is for sharing a Redis server with clients that run the first version of holdfast:
-#   1: the caller has seen such clients
-#   2: like 1, but the caller wants to be told when they are gone, so that it can use a faster script
-#   3: the caller is configured to always expect such clients
+# The optional ARGV[11] is a compatibility mode, for sharing locks with clients that run an old holdfast release:
+#   1: old clients have been seen
+#   2: old clients have been seen; if they are gone now, tell the caller to switch to the newer, faster script
+#   3: always assume that there are old clients
 ENTER = Script(
     LAYOUT_LINE,
     _COMMON,

@@ -177,8 +177,9 @@ class RedisSubscriber:
         self.connection.sock.sendall(payload)
 
     def add(self, channel: bytes, address: str, timeout_s: float) -> None:
-        """Subscribe to the Redis pub/sub ``channel`` that announces changes to one lock, or to one group of clients.
-        ``address`` is its name, such as "lock:invoice".
+        """Subscribe to the Redis pub/sub ``channel`` that announces changes to a lock or a similar shared object.
+
+        ``address`` identifies the object, for example "lock:invoice".
 
         Raises `Unavailable` if the server does not confirm the subscription within ``timeout_s`` seconds.
         """

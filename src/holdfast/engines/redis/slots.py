@@ -232,8 +232,8 @@ def route(slots: SlotMap, bodies: Sequence[Any]) -> Generator[list[NodeBatch], l
                         # resent, so resend WAIT with it.
                         pending.append(i)
                 elif i in asked and (other := following(bodies[i], reply)) is not None:
-                    # The reply asks us to send the request `other` instead. The connection would normally do that by
-                    # itself, but not after an ASK redirection. So add it to the requests to resend.
+                    # The server rejected the request, and `other` is its fallback. Connections send fallbacks
+                    # automatically, except after a cluster's ASK redirection, as in this case. So queue it here.
                     bodies[i], ask_at[i] = other, asked[i]
                     pending.append(i)
                 elif type(reply) is ErrorReply:

@@ -15,7 +15,8 @@ from collections.abc import Sequence
 
 from ...model import CellReply, CellSnapshot, Change, Fence
 
-# The table `entry` holds key-value pairs. A value that has no key of its own is stored under this reserved key.
+# A stored record has one main value plus a dictionary. Both go into the same key-value table, where the main
+# value uses this reserved key.
 _VALUE = ""
 _CELL = "SELECT turnstile, token, claim, opening, version, op_id, op_applied FROM cell WHERE name = ?"
 _ENTRY = "SELECT value FROM entry WHERE cell = ? AND key = ?"

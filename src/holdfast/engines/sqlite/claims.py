@@ -44,14 +44,14 @@ FROM claim WHERE turnstile = ? AND token > ? ORDER BY token
 class StoredTurnstile(NamedTuple):
     """The stored state of the queue of a lock."""
 
-    # The total number of permits. Each client passes its own number, so they can differ, for example during a resize.
-    # The first waiting client decides, or the newest holder if nobody waits.
+    # The semaphore's total number of permits. Clients may be configured with different totals. This is the total of the
+    # first client in the waiting line, or of the newest holder if nobody waits.
     capacity: int
     # 1 if this lock sends a notification whenever a client joins or leaves its queue, else 0.
     announces: int
     load: int  # The number of permits in use, summed over all holders. An exclusive lock has just one permit.
-    # `frontier` is the fencing token of the last client that was granted the lock. Clients get their tokens on arrival,
-    # so those with higher tokens are still waiting.
+    # Clients are numbered in order of arrival, and that number is their fencing token. Those numbered up to `frontier`
+    # hold the lock, and the rest are waiting.
     frontier: int
     # A lock holder gets one notification when another client starts to wait. `wanted` is the fencing token of the
     # last holder that was notified.
@@ -79,10 +79,11 @@ class ClaimsTransaction:
         self.tokens_us = tokens_us
         self.check_alive = check_alive
         self.alive: dict[str, bool] = {"": True, inbox: True}
-        # The lock notifications that the caller must send after the commit, by the id of the recipient.
+        # Messages such as "you now hold the lock", by recipient id. They are sent only after this SQLite
+        # transaction has committed.
         self.outbox: dict[str, list[Signal]] = {}
-        # A client that waits for a lock checks whether the processes ahead of it have crashed. This list says which
-        # of those checks the caller must start or stop after the commit.
+        # Waiting clients monitor the processes ahead of them in a lock's queue for crashes. This list collects changes
+        # to what is monitored. They take effect once this SQLite transaction has committed.
         self.watches: list[tuple[str, Signal, set[str] | None]] = []
 
     # The following methods remove expired entries from a lock's queue, and grant the lock to the next clients.
@@ -123,8 +124,8 @@ class ClaimsTransaction:
         blocked = False
         for token, weight, claim_id, inbox, size in waiting:
             if resizable:
-                # This waiter wants `weight` permits out of a total of `size`. Older versions of holdfast store no
-                # `size`. For their waiters, keep the current total, but make it large enough for the request.
+                # Resize the semaphore to `size`, the total number of permits that the next waiter was configured with.
+                # Old holdfast releases do not store `size`. Then just make sure that the waiter's `weight` permits fit.
                 capacity = size or max(capacity, weight)
             if load + weight > capacity:
                 blocked = True
@@ -159,12 +160,12 @@ class ClaimsTransaction:
         return address.startswith(_RESIZABLE, len(self.prefix))
 
     def _add_size(self, address: str, stored: StoredTurnstile, token: int, capacity: int) -> StoredTurnstile:
-        """Record that a waiting client expects the semaphore ``address`` to have ``capacity`` permits in total.
+        """Record that a waiting client was configured with ``capacity`` permits in total for the
+        semaphore named ``address``.
 
-        The semaphore is resized to that number when the client is first in line, which may be now.
+        That total takes effect as soon as the client is first in line.
 
-        ``token`` identifies the client's place in the queue. ``stored`` is the semaphore's database
-        row. Return the updated row.
+        ``token`` is the client's place in line. ``stored`` is the semaphore's database row. Return the updated row.
         """
         self.db.execute("INSERT INTO size VALUES (?, ?, ?)", (address, token, capacity))
         if capacity == stored.capacity or self._first_waiting(address, stored) != token:
@@ -246,8 +247,8 @@ class ClaimsTransaction:
         """Notify the holders of the lock at ``address`` that another client is waiting for it. Return the lock's
         database row, ``stored``, updated to record that.
         """
-        # Stop if every holder has already been told that another client is waiting. `frontier` is the fencing token of
-        # the newest holder, and `wanted` that of the last one told.
+        # Notify each holder only once. Holders are numbered in order: `frontier` is the newest holder's number, and
+        # those up to `wanted` have already been notified.
         if stored.wanted >= stored.frontier:
             return stored
         for claim_id, inbox in self.db.execute(

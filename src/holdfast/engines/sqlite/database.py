@@ -100,11 +100,11 @@ class SqliteFile:
     def run(self, work: Callable[[sqlite3.Connection], T], timeout_s: float, *, wait: bool = True) -> T:
         """Run ``work(connection)`` in a SQLite transaction, commit, and return its result.
 
-        ``work`` may run more than once. If a signal handler or finalizer interrupts it, for example to release a lock,
-        the transaction is rolled back and repeated.
+        ``work`` may run more than once. If a signal handler or finalizer needs the same connection meanwhile, the
+        transaction is rolled back and repeated.
 
-        Raises `FileBusy` if the database stays locked for ``timeout_s`` seconds, or at once with ``wait=False``. Raises
-        `OutcomeUnknown` if the commit failed.
+        Raises `FileBusy` if the database stays locked for ``timeout_s`` seconds. The keyword argument ``wait=False``
+        makes it raise at once. Raises `OutcomeUnknown` if the commit failed.
         """
         until = monotonic() + timeout_s
         pause_s = MIN_PAUSE_S

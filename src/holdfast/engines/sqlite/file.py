@@ -76,8 +76,8 @@ CREATE TABLE entry (             -- the cell's value is the entry with an empty 
 ) WITHOUT ROWID;
 """
 
-# Every client of a semaphore states its total number of permits, and this table stores that number for waiting clients.
-# The table is separate so that the first version of holdfast can still use the file.
+# This table stores the semaphore capacity that each waiting client was configured with. The semaphore is resized to it
+# when that client's turn comes. A separate table keeps the database compatible with older holdfast releases.
 SIZES = """
 CREATE TABLE IF NOT EXISTS size (
     turnstile TEXT NOT NULL, token INTEGER NOT NULL, capacity INTEGER NOT NULL,

@@ -59,8 +59,8 @@ class SignalListener:
         # while those checks are paused.
         self._paused = False
         self._in_a_row = 0
-        # Identifies the application thread that is reading the socket while it waits for a lock, or is None. A thread
-        # sets and clears this for itself, without a mutex.
+        # An application thread that waits for a lock may receive notifications itself, in place of the background
+        # thread. This identifies that thread, if any. It sets and clears the field itself, without a mutex.
         self._reader: object = None
         self._reader_thread = 0
         self._reader_is_awake = False
@@ -152,10 +152,11 @@ class SignalListener:
     # notification socket itself.
 
     def begin(self, reader: object) -> bool:
-        """Let the calling thread, which is about to wait for a lock, read this client's socket for lock notifications.
+        """Make the calling thread the receiver of notifications while it waits for a lock. That is faster than having
+        the background thread relay them.
 
         ``reader`` is any object that identifies the caller. Return False if the socket is not open, or if an event loop
-        or another waiting thread is already reading it.
+        or another waiting thread is already receiving.
         """
         if self._socket is None or self._read_by_loop is not None:
             return False
@@ -189,8 +190,8 @@ class SignalListener:
             if receiver is None or self._is_closed():
                 time.sleep(min(timeout_s, TICK_S))
             elif receiver is self._socket.receiver and not self.receive(receiver):
-                # The socket `receiver` is replaced if someone deletes its file. Wait on it only if that has not
-                # happened, because a replaced socket may already be closed.
+                # No notification has arrived yet, so wait for one. The `is` check above avoids waiting on an old socket
+                # that has been replaced, and may be closed.
                 _wait_function(receiver)(timeout_s)
                 self._reader_is_awake = True
                 self.receive(receiver)
@@ -299,8 +300,8 @@ class SignalListener:
         """
         self._tick()
         self._paused = True
-        # `_paused` is set before this test to avoid a race. A caller that starts to wait for a lock just after the test
-        # then sees the flag, and restarts the timer.
+        # Keep the timer running only while someone is waiting for a lock. `_paused` must be set before this `if`: a
+        # waiter that arrives just too late then sees the flag, and restarts the timer.
         if self.watcher.needed and not self._is_closed():
             self._paused = False
             asyncio.get_running_loop().call_later(TICK_S, self._tick_repeatedly)

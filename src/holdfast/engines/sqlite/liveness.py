@@ -92,9 +92,10 @@ class LivenessLock:
         return self._is_at_path(self.fd)
 
     def close(self, *, remove: bool) -> None:
-        """Unlock and close the file that shows that this process is alive. With ``remove``, also delete it.
+        """Unlock and close the lock file that shows that this process is alive.
 
-        If the file is kept, other processes take this one for dead, and release its distributed locks.
+        Other processes treat an unlocked file as a crash, and free this process's distributed locks. The keyword
+        argument ``remove=True`` avoids that by deleting the file.
         """
         if self.fd >= 0:
             if remove:

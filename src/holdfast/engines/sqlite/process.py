@@ -149,10 +149,10 @@ class SqliteProcess:
     # The following methods notify other clients after a transaction has ended.
 
     def _after_commit(self, tx: TurnstileTransaction, signal_socket: SignalSocket) -> None:
-        """Do the work that the transaction ``tx`` has left for after its commit.
+        """Carry out the side effects of the SQLite transaction ``tx``, now that it has committed.
 
-        Send its lock notifications to other clients. Also start or stop checking for crashes of the processes that
-        this client is waiting behind.
+        Send its notifications, such as "you now hold the lock". Also update which other processes this
+        client monitors for crashes.
         """
         watcher = self.listener.watcher
         for address, waiter, inboxes in tx.watches:

@@ -186,14 +186,14 @@ class TurnstileTransaction(ClaimsTransaction):
             (self.now + claim.ttl_s, claim.inbox, address, token),
         )
         if claim.inbox == self.inbox:
-            # We may just have taken this lock request over from another process, whose id is `inbox`. Count
-            # that process as alive during this transaction. Otherwise, if it has died, its remaining
-            # requests could be deleted here.
+            # A lease can be handed from one process to another, and `inbox` is the id of its previous owner.
+            # Skip the crash clean-up for that owner in this transaction. It could delete other leases that
+            # are still to be handed over.
             self.alive[inbox] = True
         if token > stored.frontier:
             stored = self._remove_dead(address, stored, self._other_processes(address, token)) or stored
             if self._is_resizable(address):
-                # Grant any free permits to waiting clients, in case a process with an older holdfast failed to. Every
-                # call of `_remove` ends by doing that, so call it with nothing to remove.
+                # A process with an older holdfast release may have left clients waiting although permits are free.
+                # Grant those permits now. `_remove` does that even when given an empty list.
                 stored = self._remove(address, stored, ()) or stored
         return self._status(address, stored, token, claim.id)

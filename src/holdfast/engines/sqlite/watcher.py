@@ -35,10 +35,10 @@ class ProcessWatcher:
         # Any thread may append to this deque, and only the method `tick` takes items out. The attributes that follow
         # are used only during `tick`, so they need no mutex.
         self._changes: deque[tuple[str, Signal, Iterable[str] | None]] = deque()
-        # For each lock name, the notifications that would wake this client's waiting threads or tasks. The inner dict
-        # is used as an ordered set, oldest waiter first.
+        # This client's waiters for each lock name, oldest first. Each waiter is represented by its wake-up message, a
+        # `Signal`. The inner dict serves as an ordered set.
         self._waiting: dict[str, dict[Signal, None]] = {}
-        # Maps the id of another process to the names of the locks for which we are waiting behind it.
+        # For each process that we monitor for crashes: the names of the locks where it is ahead of us in the queue.
         self._ahead: dict[str, dict[str, None]] = {}
         self._turns: deque[str] = deque()
 
@@ -50,29 +50,28 @@ class ProcessWatcher:
         return bool(self._expected)
 
     def expect(self, address: str, waiter: Signal, inboxes: Iterable[str]) -> None:
-        """Start to check for crashes of the processes that are ahead of this client in a lock's queue.
+        """Start monitoring the processes with the ids ``inboxes`` for crashes. They are ahead of this client in the
+        queue of the lock named ``address``.
 
-        - ``address``: the name of the lock.
-        - ``waiter``: the notification that wakes this client if one of them dies.
-        - ``inboxes``: the ids of the processes.
+        ``waiter`` stands for the waiting thread or task: it is the message that wakes it after a crash.
         """
         self._expected[waiter] = address
         self._changes.append((address, waiter, inboxes))
 
     def forget(self, waiter: Signal) -> None:
-        """Stop checking for crashed processes on behalf of a lock request that is no longer waiting.
+        """Unregister ``waiter``, which has stopped waiting for a lock.
 
-        ``waiter`` is the notification that would have woken the request after such a crash.
+        It will no longer be woken when a process ahead of it in the lock's queue crashes.
         """
         address = self._expected.pop(waiter, None)
         if address is not None:
             self._changes.append((address, waiter, None))
 
     def tick(self) -> list[Signal]:
-        """Check whether a process that this client is waiting behind, in a lock's queue, has died.
-        Each call checks the next few.
+        """Check a few of the processes that are ahead of this client in lock queues, to see whether they have died.
+        Repeated calls cycle through them all.
 
-        Return notifications that wake the affected threads or tasks. The caller must deliver them.
+        Return wake-up messages for the waiters that a dead process was blocking. The caller must deliver them.
         """
         while self._changes:
             self._apply(*self._changes.popleft())
@@ -118,10 +117,10 @@ class ProcessWatcher:
         return batch
 
     def _signals_for(self, address: str) -> Iterable[Signal]:
-        """Yield the notifications to deliver after a process in the queue of the lock ``address`` has died.
+        """Yield the wake-up messages to send when a holder or waiter of the lock ``address`` has crashed.
 
-        They go to this client's oldest waiting thread or task, and to any code that has
-        subscribed to changes of the queue.
+        Every subscriber to the lock's changes gets one. So does this client's oldest waiter, which then
+        cleans up for all the others.
         """
         nudged = False
         for waiter in self._waiting.get(address, {}):

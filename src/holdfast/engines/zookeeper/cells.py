@@ -69,9 +69,9 @@ class CellHeader(NamedTuple):
 
     @property
     def reply(self) -> CellReply:
-        """The result of the last write to a value in ZooKeeper.
+        """The reply to the most recent write, rebuilt from this metadata record in ZooKeeper.
 
-        If a client retries that write, it gets this result again, and nothing is written twice.
+        A client that retries the same write gets this reply, so nothing is written twice.
         """
         applied = tuple(flag == "1" for flag in self.applied)
         return CellReply(True, self.version, self.fence.token, None, applied, False, self.fence.turnstile)

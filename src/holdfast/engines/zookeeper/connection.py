@@ -86,12 +86,12 @@ class _SocketWrite:
     __slots__ = ("data", "entries", "sending", "sent", "xid")
 
     def __init__(self, entries: Sequence[Any], data: bytes, send: Callable[[bytes], int], xid: int) -> None:
-        # kazoo needs one entry per request to match up the replies. An iterator hands out each entry only once, even
-        # if a signal handler interrupts the code that reads it and reads it too.
+        # kazoo's bookkeeping tuples, one per request, for matching up the replies. A signal handler may re-enter the
+        # sending code, so use an iterator: it yields each tuple only once.
         self.entries = iter(entries)
         self.data = data
-        # `map` is lazy: the first code to iterate over it calls `send(data)`, and later code finds it empty. So the
-        # data is never sent twice, even if a signal handler tries to send it too.
+        # This is a send that can run only once, even if a signal handler re-enters the sending code. Iterating over it
+        # calls `send(data)` the first time, and does nothing after that.
         self.sending = map(send, (data,))
         # After the send, this list holds one number: how many bytes the socket accepted. It stays empty if
         # the socket is full or broken.
@@ -124,8 +124,8 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         self._open = False  # whether threads may write to the socket
         self._unsent = b""  # These bytes remain from the last write, because the socket has not accepted them yet.
         self._write_begun: _SocketWrite | None = None
-        # True if a signal handler sent requests while this thread was encoding its own. The thread must then encode
-        # them again, because the handler has used the same request ids.
+        # A signal handler may interrupt us and use this connection, for example to release a lock. It then sets this
+        # flag, because the request ids that we were about to use are now taken.
         self._was_interrupted = False
 
     def post(self, requests: Sequence[tuple[Any, ReplySlot]]) -> None:
@@ -178,8 +178,9 @@ class ZooKeeperConnection(_connection.ConnectionHandler):  # type: ignore[misc]
         write = self._new_write(requests)
         if self._was_interrupted:
             return False
-        # From here on, a signal handler that wants to send requests will first send this batch for us. The handler thus
-        # cannot reuse the batch's request ids. Python runs no handler between the `if` above and this line.
+        # A signal handler may interrupt us and send requests of its own. Store our write where the handler
+        # will find it and complete it first, which keeps the request ids in sequence. No handler can run
+        # between the `if` above and this line.
         self._write_begun = write
         self._finish_write()
         return True

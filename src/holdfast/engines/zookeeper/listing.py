@@ -72,7 +72,7 @@ def list_page(state: SessionState, prefix: str, start: str) -> Operation[Page]:
     ``prefix`` filters them by name or by full address. For example, both ``inv`` and ``lock:inv`` match the lock
     ``invoice``. ``start`` is '' for the first page, and after that the previous page's ``next`` attribute.
     """
-    # `state.addresses` caches the names of all locks. Read it only once, because a concurrent listing may replace it.
+    # Keep the cached list of locks in a local variable, because a concurrent call may replace `state.addresses`.
     addresses = state.addresses
     if not start or not addresses:
         addresses = yield from _read_addresses(state)

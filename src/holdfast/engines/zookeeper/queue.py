@@ -175,9 +175,10 @@ class ClaimQueue:
         return self.admitted < len(self) or self.is_marked(self.claim(self.names[name]))
 
     def is_marked(self, claim: QueuedClaim) -> bool:
-        """Return whether another client has asked for the lock that ``claim`` holds, and gave up without waiting.
+        """Return whether another client made a failed non-blocking attempt to get the lock.
+        ``claim`` is the current holder.
 
-        Such a client is not in the lock's queue, but it leaves a marker znode behind.
+        Such an attempt leaves a marker znode, to tell the holder that the lock is wanted.
         """
         return self._marked is not None and _distance(claim.sequence, self._marked) >= 0
 
@@ -188,17 +189,17 @@ class ClaimQueue:
         weights = (int(self._fields[other][2]) for other in range(position - 1, -1, -1))
         steps = rule.blockers(weights, int(self._fields[position][2]), int(self._fields[position][1]))
         if not steps and self.admitted < position:
-            # Enough permits are free for `name`, but it must not overtake the first waiter. So it is blocked by that
-            # waiter, and by whatever blocks that waiter. This happens only if clients disagree on the semaphore's size.
+            # This client sees free permits, but an earlier one is still waiting because it assumes a smaller semaphore.
+            # Overtaking is not allowed. So return that earlier client and its own blockers.
             first = "!".join(self._fields[self.admitted])
             return [first, *self.blockers(first)]
         return ["!".join(self._fields[position - 1 - step]) for step in steps]
 
     def predecessor(self, name: str) -> str:
-        """Return the name of the request directly ahead of ``name`` in a lock's queue, if releasing it is sure to free
-        enough permits for ``name``.
+        """Return the name of the entry directly ahead of ``name`` in a semaphore's queue.
 
-        Otherwise return '', for example if that request has one permit and ``name`` needs two.
+        Return '' unless that entry's release is sure to let ``name`` in. For example, it may free one
+        permit while ``name`` needs two.
         """
         position = self.names[name]
         if not position:

@@ -41,11 +41,13 @@ class OwnClaim:
         self.parent = parent
         self.path = path
         self.token = token
-        # Whether the caller has been told that it holds the lock or is waiting for it. Once this is True, a
-        # non-blocking acquire with the same request id no longer removes the request from the lock's queue.
+        # Whether the caller has been told that it holds the lock or is queued for it. Until then, a
+        # non-blocking acquire that finds the lock taken deletes this queue entry. Afterwards, a repeated call
+        # must leave the entry in place.
         self.settled = False
         self.admitted = False
-        # Whether this client had to wait for the lock. If so, the lock is treated as contended when it is released.
+        # Whether this client had to wait for the lock. If so, it expects more waiters, and its release tells the next
+        # one directly that it has the lock.
         self.waited = False
         self.wanted = False
         self.leaving = False  # whether a request to delete this queue entry has been sent

@@ -231,8 +231,8 @@ class TurnstileOperations:
         """
         state, parent = self.state, self.state.turnstile_path(turnstile.address)
         own = state.own_claim(turnstile, claim_id)
-        # This method returns whether the request was in the lock's queue. If this is a retry, the answer is yes even
-        # when the znode is gone: the first attempt may have deleted it.
+        # `leaving` means that we have already tried to delete this queue entry. That attempt may have succeeded
+        # unnoticed, so tell the caller that the entry existed even if it is gone now.
         existed = own is not None and own.leaving
         if own is not None and not tombstone and (yield from self._delete(own)):
             return True
@@ -242,8 +242,9 @@ class TurnstileOperations:
                 return earlier
             queued = queue.find(claim_id)
             if queued is not None and own is None and not tombstone:
-                # This call evicts another client from the lock's queue. Delete its znode without leaving a "released"
-                # marker (tombstone). That client would take the marker as proof that its own release had succeeded.
+                # We are evicting another client from the lock's queue, so just delete its znode. Leave no
+                # "released" marker (tombstone): if that client later tries to release the lock, the marker
+                # would wrongly report success.
                 (reply,) = yield [Delete(f"{parent}/{queued.name}", -1)]
                 if isinstance(reply, NoNodeError):
                     continue
@@ -279,21 +280,20 @@ class TurnstileOperations:
 
     def _delete_request(self, own: OwnClaim) -> Any:
         """Return the request that deletes this client's entry in the queue of a lock."""
-        # On a contended lock, write to the holder's znode just before deleting it. The next waiter watches that znode,
-        # and takes the write to mean "the lock is yours now".
+        # If others may be waiting, write to our znode just before deleting it. The next waiter takes the write to mean
+        # "the lock is yours now". After a plain delete, it would first have to re-read the queue.
         delete = Delete(own.path, -1)
         if not (own.admitted and own.waited):
             return delete
         return Transaction([SetData(own.path, b"", -1), delete])
 
     def _add_tombstone(self, parent: str, claim_id: str, queued: QueuedClaim | None, existed: bool) -> Operation[bool]:
-        """Mark the lock request ``claim_id`` as ended, by creating a marker znode (tombstone) under
-        the lock's path ``parent``.
+        """Create a tombstone: a znode that records that the lock request ``claim_id`` has ended. Return False if a
+        concurrent change prevented that.
 
-        The same transaction deletes ``queued``, the request's znode, if it still has one. The marker stores
-        ``existed``: whether the caller found the request in the lock's queue, now or on an earlier try.
-
-        Return False if a concurrent change made the transaction fail.
+        - ``parent``: the path of the lock.
+        - ``queued``: the request's znode, if any. It is deleted in the same transaction.
+        - ``existed``: the result of this release. The tombstone stores it, so that a retry gets the same result.
         """
         state = self.state
         # The tombstone node records that the lock request has ended, so that a delayed message cannot queue it again.

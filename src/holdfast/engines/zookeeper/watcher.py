@@ -234,8 +234,8 @@ class ClaimWatcher:
 
         def on_reply(replies: list[Any]) -> None:
             if isinstance(replies[0], NoNodeError):
-                # ZooKeeper deletes a lock's znode once its queue is empty, so there was nothing to watch.
-                # `_watch_requests` recreates the znode and then sets the watch.
+                # The lock's znode is gone, because ZooKeeper deletes it whenever its queue is empty. We need it in
+                # order to watch for new clients, so recreate it and set the watch again.
                 self._session.exchange(self._watch_requests(turnstile), ignore)
 
         path = self._state.turnstile_path(turnstile.address)

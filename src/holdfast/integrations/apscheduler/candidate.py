@@ -108,8 +108,7 @@ class SchedulerCandidate:
         self._thread = threading.Thread(target=self._run, name="holdfast-apscheduler", daemon=True)
         self._thread.start()
 
-    # The following methods are called from APScheduler's side. The leader election itself runs
-    # separately, in `self._thread`.
+    # The methods below are for the APScheduler scheduler to call. They run on its threads, not on `self._thread`.
 
     @property
     def leads(self) -> bool:
@@ -132,18 +131,19 @@ class SchedulerCandidate:
         self._news.set()
 
     def note_next_check(self, wait_s: float | None, failed: bool) -> None:
-        """Record that APScheduler will next check for due jobs in ``wait_s`` seconds. None means not until it is woken.
+        """Record that APScheduler has checked for due jobs, and will check again in ``wait_s`` seconds. None
+        means that no check is planned.
 
-        Pass ``failed=True`` if some due jobs could not be started. Their misfire grace time is then extended, so that
-        APScheduler does not skip them next time.
+        ``failed`` means that some due jobs could not be started. They get extra misfire grace time, so that the
+        next check does not skip them.
         """
         self._delay_s = RETRY_S if failed else 0.0
         if not failed:
-            # After a failover, APScheduler may start overdue jobs an extra `_gap_s` seconds late instead of skipping
-            # them. It has now caught up, so end that allowance.
+            # The scheduler has caught up on the jobs that became due during the failover. They no longer need `_gap_s`,
+            # their extra misfire grace time.
             self._gap_s = 0.0
-        # Any job that is due before `_next_check_at` triggers an early wake-up of the scheduler. The 0.1 s margin keeps
-        # the job that is due in exactly `wait_s` seconds from triggering one.
+        # The scheduler now sleeps for `wait_s` seconds, until its next job. We wake it early if we find a job that is
+        # due before `_next_check_at`. Subtract 0.1 s, so that only jobs that are really earlier count.
         self._next_check_at = float("inf") if wait_s is None else wall() + wait_s - 0.1
 
     def note_run(self, job: Any, run_time: datetime) -> None:
@@ -177,8 +177,8 @@ class SchedulerCandidate:
         if due is not None:
             job.modify(next_run_time=due)
         elif job.next_run_time <= now:
-            # The job is due, but another process has already done its final run. Remove it, so that it does not run
-            # twice. A job with a future run time is kept: it counts as a new job with a reused id.
+            # The job's schedule is exhausted: another process has done its last run. Remove our overdue
+            # copy, or it would run twice.
             log.info(
                 "removing the job %s from this scheduler, because its final run has already happened on "
                 "another machine",
@@ -245,9 +245,9 @@ class SchedulerCandidate:
         ttl_s = leadership.remaining_s
         now = monotonic()
         self._gap_s = min(now - self._waits_since, now - self._busy_at + ttl_s)
-        # APScheduler skips jobs that start too late, so extend their grace time by the length of the
-        # failover. That length is unknown if the failover began before this process started. For in-memory
-        # jobs, assume at least two lease TTLs.
+        # APScheduler skips jobs that start too late, so jobs delayed by a failover get extra grace time. For
+        # in-memory jobs, allow at least two lease TTLs. They may have become due before this process started,
+        # which `_gap_s` does not cover.
         self._private_gap_s = max(self._gap_s, 2 * ttl_s)
         self._leads_since = wall()
         self._is_stored = False
@@ -304,15 +304,15 @@ class SchedulerCandidate:
         The times are written to ``cell``, a record on the server. If the server has trouble, log a warning and
         leave the write for later.
         """
-        # Set the "all run times are saved" flag first, and save afterwards. If a scheduled job runs during the save, it
-        # clears the flag and so triggers another save.
+        # Set this flag before saving, not after. A job that runs during the save resets it to False, and
+        # that must not be overwritten.
         self._is_stored = True
         record = b"{}"
         if self._stores(private=True):
             present = {job.id for job in self._private_jobs()}
             if self._scheduler.state != base.STATE_STOPPED:
-                # APScheduler forgets its in-memory jobs at shutdown, but their last run times must still be saved. So
-                # update this copy of their ids only while it has not been shut down.
+                # `_present` lists the jobs whose last run times we save. Refresh it only before the scheduler is shut
+                # down, because APScheduler then forgets its in-memory jobs.
                 self._present = present
             record = self._last_runs.dump(self._present, self._client.capabilities.max_value_bytes)
         try:

@@ -14,11 +14,11 @@ from .modules import is_private
 
 
 class JobStores(dict[str, Any]):
-    """A replacement for APScheduler's dict of job stores. It keeps a scheduler from starting more jobs once it is no
-    longer the elected leader.
+    """A replacement for APScheduler's dict of job stores, which stops a scheduler from starting jobs once it
+    has lost the leader election.
 
-    ``may_run()`` is asked before each due job starts. ``is_processing()`` returns whether the calling thread is
-    starting due jobs. At other times, this is an ordinary dict.
+    Both arguments after ``stores`` are callbacks. ``is_processing()`` tells whether the calling thread is starting due
+    jobs. If so, ``may_run()`` must approve each job.
     """
 
     def __init__(self, stores: dict[str, Any], is_processing: Callable[[], bool], may_run: Callable[[], bool]) -> None:

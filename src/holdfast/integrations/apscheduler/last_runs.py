@@ -57,9 +57,11 @@ class LastRuns:
     def dump(self, present: Collection[str], max_bytes: int) -> bytes:
         """Encode the last run time of each APScheduler job as JSON, for use after a failover.
 
-        ``present`` has the ids of the jobs that this scheduler still has. Of all other jobs, only the most
-        recently run are kept. If the JSON would exceed ``max_bytes``, the oldest times are left out, and those
-        jobs start their schedules afresh.
+        ``present`` has the ids of this scheduler's current jobs. Times of jobs not listed there are
+        limited to the latest `KEPT`.
+
+        If the JSON would exceed ``max_bytes``, the oldest times are dropped, and those jobs
+        start their schedules afresh.
         """
         absent = [job_id for job_id in self._all.copy() if job_id not in present]
         if len(absent) > KEPT:

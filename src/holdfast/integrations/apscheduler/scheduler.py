@@ -143,12 +143,10 @@ class LeaderOnly(base.BaseScheduler):  # type: ignore[misc]
         super()._real_add_job(job, jobstore_alias, replace_existing)
 
     def _keep_next_run_time(self, job: Any, jobstore: Any) -> None:
-        """Copy the next run time that is saved in the shared ``jobstore`` to ``job``, which this process
-        is adding again at start-up.
+        """Give ``job`` the next run time of the same job in the shared ``jobstore``.
 
-        Without this, every process that starts would reset the job's timer, and so delay the job.
-
-        Do nothing if the job's trigger has changed, or if no other scheduler is running the jobs.
+        Every process adds its jobs at start-up, which would otherwise reset their timers for the scheduler that is
+        already running them. Do nothing if there is no such scheduler, or if the job's trigger has changed.
         """
         if jobstore is None or is_private(jobstore):
             return

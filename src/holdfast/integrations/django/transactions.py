@@ -81,8 +81,9 @@ class LockUntilCommit(Lock):
         for connection in connections:
             end = _TransactionEnd(hold)
             connection.on_commit(end)
-            # Have the lock released first at commit, before Django's other `on_commit` callbacks run. That takes an
-            # extra callback. Django's `TestCase` does not get one: it never commits, and tests may count the callbacks.
+            # Arrange to release the lock right at commit, before the application's own `on_commit` callbacks run.
+            # Skip this inside Django's `TestCase`, which never commits, and where our extra callback would break
+            # tests that count callbacks.
             if not any(map(_is_of_test_case, connection.atomic_blocks)):
                 _Commit.of(connection).ends.add(end)
 
@@ -142,10 +143,10 @@ class _Hold:
         self._count = count
 
     def end(self) -> None:
-        """Count one database transaction as ended.
+        """Count down by one, because a Django database transaction has ended.
 
-        The lock stays held during these transactions, so that its next holder sees their changes. After the last one,
-        release it, unless its ``with`` block is still running.
+        This countdown keeps a distributed lock held until all transactions around its ``with`` block have ended. At
+        zero, release the lock, unless that block is still running.
         """
         self._count -= 1
         if not self._count and not self.in_block and self.lock is not None:
@@ -199,9 +200,9 @@ class _Commit:
 
 
 def _hold_of(lock: Lock) -> _Hold | None:
-    """Return the object that keeps ``lock`` held until the open Django transactions end, or None.
+    """Find the `_Hold` of the innermost running ``with lock:`` block, or return None.
 
-    Each running ``with`` block on the lock can have such an object. Return the innermost one.
+    A `_Hold` delays the lock's release until the open Django transactions have ended.
     """
     for connection in _in_transaction():
         for _, function, *_ in reversed(connection.run_on_commit):

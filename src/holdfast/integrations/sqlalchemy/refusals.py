@@ -26,10 +26,10 @@ This module refuses ORM statements that change `Fenced` rows, unless they have t
 
 
 def _refuse(what: str, mapper: Mapper[Any]) -> None:
-    """Raise `Misuse` if a SQLAlchemy model, or a subclass of it, is protected by fencing tokens.
+    """Reject a SQLAlchemy operation that would bypass a model's check of fencing tokens, by raising `Misuse`.
 
-    ``mapper`` is the model's mapper. ``what`` names the forbidden operation for the error message,
-    such as "bulk_save_objects()".
+    ``what`` names the operation, such as "bulk_save_objects()". ``mapper`` identifies the model. Do nothing if neither
+    the model nor a subclass has such a check.
     """
     if any(issubclass(one.class_, Fenced) for one in mapper.self_and_descendants):
         name = mapper.class_.__name__
@@ -79,11 +79,11 @@ def _replaces_rows(statement: Any) -> bool:
 
 
 def _guard(name: str, changed: Callable[[Any], Iterable[Mapper[Any]]]) -> None:
-    """Patch the SQLAlchemy `Session` method ``name``, such as "bulk_save_objects", to raise `Misuse` for models that
-    are protected by fencing tokens.
+    """Patch the SQLAlchemy `Session` method ``name``, such as "bulk_save_objects", to raise `Misuse` if it would bypass
+    a check of fencing tokens. SQLAlchemy has no event hook for such methods.
 
-    Such methods skip the token check, and have no event hook. ``changed(first_argument)`` must return the mappers of
-    the models that a call would write.
+    ``changed`` is a function that tells which models a call writes to. It takes the call's first argument,
+    and returns their mappers.
     """
     method: Callable[..., Any] = getattr(Session, name)
 

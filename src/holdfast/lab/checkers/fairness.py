@@ -69,19 +69,20 @@ class _Queues:
             line.setdefault(queued["id"], _Waiter(queued, 1 if weight is None else weight, self.asked))
 
     def forget(self, of: Event) -> _Waiter | None:
-        """Stop tracking a lock request that was granted or abandoned. Return its `_Waiter`, or
-        None if it was not queued.
+        """Remove a lock request from this model of the lock's queue, because it was granted or abandoned.
 
-        ``of`` is a logged event that identifies the request.
+        ``of`` is an event that carries the request's id. Return the removed queue entry, or None if there was none.
         """
         self.asks.pop(of["id"], None)
         return self.waiting.get(of["key"], {}).pop(of["id"], None)
 
     def note_overtaking(self, began: Holding, holding: list[Holding], most: int) -> None:
-        """Find the waiting lock requests that later requests have overtaken and now block, and mark them.
+        """Check whether a lock's new holder, ``began``, has jumped the queue.
 
-        Call this for each new acquisition ``began``. ``holding`` lists the lock's current holders, and
-        ``most`` is its number of permits.
+        A waiter is overtaken if holders that asked after it leave too few permits for it. Record those holders in the
+        waiter's ``overtaken_by``.
+
+        ``holding`` lists all current holders. ``most`` is the lock's total number of permits.
         """
         number = self.number.get(began.id, 0)
         for waiter in self.waiting.get(began.key, {}).values():

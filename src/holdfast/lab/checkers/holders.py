@@ -87,8 +87,8 @@ class Holders:
         id, who, weight = own["id"], own["who"], own.get("weight")
         asked = self._weights.pop(id, 1)
         if id in self._over:
-            # The test's event log has already reported this lease as lost, before reporting it as acquired. The process
-            # never got to use the lock, so ignore the acquisition.
+            # This lease ended before its process even learned that it had the lock. The process never used the lock, so
+            # do not track it as a holder.
             self._over.discard(id)
             return None
         if own["at"] <= self._dying_until.get(who, -1.0) or id in self._by_id:

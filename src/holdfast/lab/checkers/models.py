@@ -53,7 +53,8 @@ class ModelFence(NamedTuple):
 
     token: int  # the lock holder's fencing token
     claim: str  # the id of the holder's lock request
-    # Counts the lock holder's requests for write access during this lease, from 1. Each replaces the one before.
+    # A lock holder must open a stored value before writing to it. This is 1 for its first open call, 2 for its second,
+    # and so on. Only the latest is valid.
     opening: int
 
 
@@ -191,8 +192,8 @@ class CellModel:
     lock's latest holder may write it.
     """
 
-    # The linearizability check knows these operations on a lock-protected value. A lock holder calls "open" to become
-    # the only writer, and "put" to write. "drop" stands for the servers losing their data.
+    # The operations that a test can record for a value that is protected by a lock. "open" makes the caller the only
+    # permitted writer, "put" writes, and "read" reads. "drop" means that the servers lost the value.
 
     ops = frozenset({"open", "put", "read", "drop"})
 
@@ -206,8 +207,8 @@ class CellModel:
     def prepare(self, operations: Sequence[HistoryOperation]) -> None:
         self.drops = any(operation.op == "drop" for operation in operations)
         self.bump = int(any(operation.version is not None for operation in operations))
-        # A client gets write access to the stored value by calling "open". Each of its later writes names that call by
-        # id. This maps the id to the access that was granted.
+        # As with a file, a client calls "open" to get a handle, and then writes through that handle. This maps the id
+        # of each recorded "open" call to its handle.
         fences: dict[Any, ModelFence] = {}
         numbers: dict[tuple[int, str], int] = {}
         for operation in operations:
@@ -230,7 +231,7 @@ class CellModel:
         op, own = operation.op, operation.fence
         if op == "open":
             assert own is not None
-            newer = _below(fence, own)
+            newer = _is_older(fence, own)
             if operation.outcome == REFUSED:
                 return None if newer or own == fence else state
             if newer:
@@ -263,7 +264,7 @@ class CellModel:
             return True
         if own is None:
             return False
-        return _below(own, fence) or (operation.op == "open" and operation.outcome == UNKNOWN and own == fence)
+        return _is_older(own, fence) or (operation.op == "open" and operation.outcome == UNKNOWN and own == fence)
 
     def describe(self, state: State) -> str:
         fence, version, value = state
@@ -271,10 +272,10 @@ class CellModel:
         return f"value {json.dumps(value)}, version {version}, {opened}"
 
 
-def _below(one: ModelFence, other: ModelFence) -> bool:
-    """Return whether the write access ``one`` to a stored value is older than the write access ``other``.
+def _is_older(one: ModelFence, other: ModelFence) -> bool:
+    """Return whether ``one`` was issued before ``other``. Each is a lock holder's permission to write.
 
-    The lower fencing token is older. If both belong to the same lease, the one requested first is older.
+    Compare their fencing tokens. Within a single lease, compare their sequence numbers instead.
     """
     return one.token < other.token or (one[:2] == other[:2] and one.opening < other.opening)
 

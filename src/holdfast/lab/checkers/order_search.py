@@ -109,26 +109,27 @@ class _Search:
     def __init__(self, model: Model, most_steps: int) -> None:
         self.model = model
         self.left = most_steps
-        # The linearizability check tracks every situation that is still possible. Each is a pair: the stored value's
-        # state, and a bit mask of the pending operations that have already taken effect.
+        # A linearizability check cannot see which unfinished operations have already taken effect, so it keeps all
+        # possibilities. Each is a pair: (resulting state, bit mask of those operations).
         self.configurations: set[Configuration] = {(model.initial(), 0)}
-        # The pending read-only operations in the history that is being checked for linearizability. Each is keyed by
-        # its id, a unique power of two.
+        # The reads that the linearizability checker has seen start but not yet finish. Each dict key is the bit that
+        # represents the read in bit masks.
         self.silent: dict[int, HistoryOperation] = {}
         # The pending writes in the history that is being checked for linearizability. Each is keyed by its
         # id, a unique power of two.
         self.active: dict[int, HistoryOperation] = {}
-        # Pending writes with the same effect, such as two increments, are interchangeable in a linearizability check.
-        # This maps each effect to the ids of those writes.
+        # Groups the unfinished writes by what they do, such as "increment". To save time, the linearizability checker
+        # tries only one write from each group as its next step.
         self.alike: dict[Hashable, list[int]] = {}
         # Maps the id of each pending write in the linearizability check to what the write does, such as "increment".
         self.likes: dict[int, Hashable] = {}
         self.bits: dict[HistoryOperation, int] = {}
-        # A bit mask of the pending operations that may never take effect, for example because the client got no reply.
-        # The linearizability check must allow for both cases.
+        # A bit mask of the operations with an unknown outcome, for example after a timeout. The linearizability checker
+        # tries each both ways: as applied, and as not applied.
         self.maybe = 0
-        # A write that the server refused may be the retry of an attempt that succeeded unnoticed. The linearizability
-        # check allows for such a first attempt. This maps the refused write's id to that attempt's id.
+        # A write can look refused although it succeeded: the reply was lost, and the client's retry was
+        # refused. So the linearizability checker adds a possible first attempt for such a write. This maps the
+        # write's id to the attempt's id.
         self.first_attempts: dict[int, int] = {}
         self.answered: list[HistoryOperation] = []
         self._used = 0
@@ -157,10 +158,9 @@ class _Search:
         self.alike.setdefault(like, []).append(bit)
 
     def answer(self, operation: HistoryOperation) -> Stuck | None:
-        """Advance the linearizability check past the reply to ``operation``.
+        """Check that the recorded history is still linearizable, now that ``operation`` has returned its result.
 
-        Return a description of the violation if no order of the operations so far can explain the
-        reply. Otherwise return None.
+        Return None if it is. Otherwise return a description of the violation.
         """
         bit = self.bits[operation]
         kept = self._with(bit, operation)
@@ -287,10 +287,10 @@ def _effect(unknown: HistoryOperation) -> Hashable:
 
 
 def _first_attempt(refused: HistoryOperation) -> HistoryOperation:
-    """Return a hypothetical first attempt at an operation that the server refused, for the linearizability
-    check. Its outcome is unknown.
+    """Return a copy of the operation ``refused``, with its outcome changed to "unknown".
 
-    For example, a write succeeds but its reply is lost. The client retries, and sees only that the retry is refused.
+    The refusal may have been for a retry, after the reply to a successful first attempt was lost. The copy lets the
+    linearizability checker consider that first attempt.
     """
     return HistoryOperation(
         refused.call, None, UNKNOWN, refused.op, refused.value, None, False, None, None, refused.fence

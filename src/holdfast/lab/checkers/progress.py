@@ -40,25 +40,27 @@ class _Watch:
         self.longest_s = 0.0
         self.open: dict[tuple[str, Name], Event] = {}
         self.calm: Event | None = None
-        # The check for stuck locks adds up how long processes wait for each lock. This is the time up to which each
-        # lock's waits are accounted for, so that overlapping waits count only once.
+        # For each lock, the last time that it was acquired, was freed, or a waiter gave up. Further waits are measured
+        # from then on, to avoid counting the same seconds twice.
         self.changed: dict[Name, float] = {}
         # Maps each lock to the total number of seconds during which it was free even though a
         # process was waiting for it.
         self.vain_s: dict[Name, float] = {}
 
     def becomes_calm(self, calm: Event) -> None:
-        """Start checking that lock requests are answered in time, now that the test has healed all injected faults.
-        ``calm`` is the logged event that says so.
+        """Note that a fault-injection test has healed all its faults. From now on, a request that waits longer than
+        ``self.bound_s`` seconds is a violation.
+
+        ``calm`` is the log entry that marks this moment.
         """
         self.calm = calm
         self.vain_s.clear()
 
     def calm_ends(self, at: float) -> None:
-        """End a fault-free period of a fault-injection test at the time ``at``.
+        """Note that a test starts injecting faults again at the time ``at``.
 
-        Report each request to the lock server that is still unanswered after more than
-        ``self.bound_s`` seconds of this period.
+        Before that, check the requests that are still unanswered. Record a violation for each that has waited more than
+        ``self.bound_s`` seconds without faults.
         """
         for one in self.open.values():
             self.answered(one, at)
@@ -94,11 +96,11 @@ class _Watch:
             )
 
     def answered(self, begin: Event, at: float, *end: Event) -> None:
-        """Report a violation if a request in a fault-injection test waited more than ``self.bound_s`` seconds
-        after all faults were healed.
+        """Record a violation if a request in a fault-injection test waited more than ``self.bound_s`` seconds. Only
+        time without faults counts.
 
-        The wait runs from the logged event ``begin`` to the time ``at``. The logged reply, if there is
-        one, is the last argument.
+        ``begin`` is the request's log entry, and ``at`` is when the wait ended. ``end`` is the reply's
+        log entry, if a reply came.
         """
         if self.calm is None:
             return

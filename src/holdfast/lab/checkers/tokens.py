@@ -29,11 +29,12 @@ def check(events: Iterable[Event]) -> Verdict:
     verdict = Verdict("tokens")
     holders = Holders()
     fits = capacities({})
-    # For each lock, this keeps the logged acquisition with the highest fencing token so far. A semaphore has one per
-    # number of permits taken, since that number decides which acquisitions exclude each other.
+    # To check that fencing tokens rise, remember the acquisition with the highest token so far, as
+    # `newest[lock][permits taken]`. The permits matter because two holders of a semaphore may or
+    # may not exclude each other.
     newest: dict[Name, dict[int, Event]] = {}
-    # Maps each lock request's id to the acquisition with the highest fencing token at the time of the request. The
-    # request must be granted a higher token.
+    # A lock request must get a higher fencing token than any granted before it was made. To check that, this maps each
+    # request's id to the log entry with the token to beat.
     before: dict[Name, Event] = {}
     seen: dict[tuple[Name, int], Event] = {}
     for event in events:

@@ -80,9 +80,10 @@ class _Counter:
         self.final: Event | None = None
 
     def end(self, end: Event, verdict: Verdict) -> None:
-        """Count the logged result ``end`` of one attempt to increment a shared counter in a test.
+        """Update a test counter's statistics when an attempt to increment it has finished. ``end`` is the
+        log entry with the outcome.
 
-        If an earlier increment wrote the same value, report a lost update in ``verdict``.
+        If an earlier increment wrote the same value, add a "lost update" violation to ``verdict``.
         """
         if end["what"] in ("refused", "failed"):
             self.surely_not += 1

@@ -77,7 +77,7 @@ class HandOver(NamedTuple):
 
     key: Name
     cause: str
-    # A lock's hand-over is timed from the first moment at which the lock is free and a process is waiting for it.
+    # The time at which the lock was first both free and wanted by a waiting process.
     start: float
     end: float
 
@@ -115,11 +115,10 @@ class ReportFigures:
         return [one.end - one.start for some in self.waited.values() for one in some if one.end < math.inf]
 
     def storm_windows(self) -> tuple[int, list[int]]:
-        """Return a fault-injection test's throughput, as the number of successful operations per
-        window of `WINDOW_S` seconds.
+        """Return a fault-injection test's throughput over time, as (index of the first window, successful
+        operations in each window).
 
-        The result is (number of windows skipped, counts). Windows before the first success are skipped. The counts end
-        when all faults were healed.
+        A window lasts `WINDOW_S` seconds. The list runs from the test's first success until its faults were healed.
         """
         first = next((number for number, count in enumerate(self.successes) if count), 0)
         return first, self.successes[first : math.ceil(self.storm_s / WINDOW_S)]
@@ -241,10 +240,10 @@ class Moment(NamedTuple):
 
 
 def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin: float, most: int = 6) -> list[Moment]:
-    """Choose up to ``most`` time spans of a fault-injection test for its report to show in detail. They show violated
-    guarantees and the slowest lock hand-overs.
+    """Choose up to ``most`` incidents from a fault-injection test, for its report to show in detail.
 
-    Times are relative to ``origin``.
+    Violations come from ``verdicts``, the results of the test's checks. The slowest lock hand-overs come from
+    ``found``, the test's statistics. Times are relative to ``origin``.
     """
     # The test report has room for only a few incidents. Violated guarantees matter most, so choose them first. Slow
     # lock hand-overs fill the remaining places.
@@ -269,9 +268,10 @@ def moments(found: ReportFigures, verdicts: Iterable[Mapping[str, Any]], origin:
 
 
 def _around(title: str, text: str, key: Name, start: float, end: float, events: tuple[Event, ...] = ()) -> Moment:
-    """Return the time span from ``start`` to ``end``, widened by a margin, for a test report to show in detail.
+    """Build a `Moment`, a captioned excerpt of a test's timeline for the lock ``key``. It covers ``start``
+    to ``end``, plus a margin.
 
-    ``title`` and ``text`` say what happened to the lock ``key`` in that span. ``events`` are the relevant log entries.
+    ``title`` and ``text`` form the caption. ``events`` are the relevant log entries.
     """
     margin = max(0.02, (end - start) * 0.35)
     return Moment(title, text, key, max(0.0, start - margin), end + margin, events)

@@ -90,8 +90,8 @@ def _rows(name: str, outcome: StormOutcome) -> list[list[str]]:
     """Return the table rows with the test results of one library's lock."""
     events = history.read(outcome.folder / "history.jsonl").events
     found = [row(name, figures(events, KEY, BARE))]
-    # In this comparison of lock libraries, holdfast gets a second row. It shows the results when writes are also
-    # protected by fencing tokens.
+    # In the table that compares lock libraries, holdfast gets an extra row. That row is for writes to a `Cell`, a
+    # stored value that checks fencing tokens.
     if name == OURS:
         found.append(row(f"{OURS}, with a cell", figures(events, KEY, FENCED)))
     return found

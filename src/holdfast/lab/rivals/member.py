@@ -26,8 +26,8 @@ class RivalMember(StormMember):
     """
 
     def connect(self) -> None:
-        """Do nothing. When a third-party lock library is tested, each thread opens its own connection on first use, so
-        there is no shared connection to open.
+        """Do nothing, because this worker process needs no shared connection. Each of its threads connects to
+        the lock server on first use.
         """
 
     def disconnect(self) -> None:
@@ -67,8 +67,8 @@ class RivalCounter(Workload):
             return
         self.member.write("own", key=KEY, id=id)
         self._count()
-        # This test compares a third-party lock with holdfast's. With holdfast's lock, it makes one more write here.
-        # Pause for about that long, so that both locks are held equally long.
+        # Keep the comparison of lock libraries fair. The test of holdfast's own lock makes an extra write while holding
+        # it, so pause here for about as long as that write takes.
         self.member.pause(WORK_S)
         told_at = lock.lost_at()
         self.member.write("lost", at=told_at, key=KEY, id=id, why="released" if told_at is None else "told")

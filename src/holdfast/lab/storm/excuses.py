@@ -46,10 +46,10 @@ def _is(event: Event, kind: str) -> bool:
 
 
 def _run_out(events: list[Event]) -> Iterator[Event]:
-    """Yield a "lost" event for each lease that had already expired when a fault-injection test killed its holder.
+    """Yield the "lost" events that are missing from a fault-injection test's log.
 
-    The holder died before it could log the loss. The test's log would otherwise show it
-    holding the lock until the kill.
+    A process may be killed after its lease expires, but before it logs that it lost the lock. Without the event, it
+    would seem to hold the lock until the kill.
     """
     holders, until = Holders(), dict[Name, float]()
     for event in events:
@@ -71,10 +71,11 @@ def surely_waited(
     ``before`` and ``after`` are snapshots of the queue around the removal. ``capacity`` is
     the lock's number of permits.
     """
-    # With a fair (FIFO) lock, every earlier request can block the request `claim`. Otherwise only holders can.
+    # Find the lock requests that could have blocked `claim`. In a fair (FIFO) queue, those are all requests ahead of
+    # it. Otherwise, only the lock's holders count.
     ahead = itertools.takewhile(lambda one: one.id != claim.id, before) if fair else before
     still = {one.id for one in after if fair or one.admitted}
-    # The lock request `claim` was waiting if the requests that stayed ahead of it throughout left too few permits.
+    # Add up the permits of the competing lock requests. If too few are left for `claim`, it cannot have held the lock.
     return sum(one.weight for one in ahead if one.id in still and (fair or one.admitted)) + claim.weight > capacity
 
 
@@ -82,8 +83,8 @@ def _evictions(events: list[Event]) -> Iterator[Event]:
     """Yield a "lost" event for each holder that a fault-injection test evicted, that is, removed from
     the lock's queue by force.
     """
-    # Find an evicted lock holder's acquisition by its request id, not by its fencing token. On a quorum of Redis
-    # servers, a request's token can change after it is first issued.
+    # The test's log entries for acquiring a lock, indexed by request id. Fencing tokens would not work as the index:
+    # with several Redis servers, a request's token can still change.
     owns: dict[Name, list[Event]] = {}
     ends: dict[Name, float] = {}
     ttl_s = math.inf
@@ -142,10 +143,11 @@ def _opened(events: list[Event]) -> set[Name]:
 
 
 def _in_epochs(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
-    """Yield a fault-injection test's logged ``events`` with their keys renamed, so that deliberate data wipes are
-    not reported as lost writes.
+    """Yield a test's logged ``events``, giving each key a new name after every deliberate data wipe.
+    ``flushes`` lists the wipes.
 
-    ``flushes`` are the wipes. For example, a counter "n" becomes "n (0)" before the first wipe, and "n (1)" after it.
+    For example, the counter "n" becomes "n (0)", and "n (1)" after the first wipe. It then looks like a new counter, so
+    the wipe is not reported as lost writes.
     """
     opened = _opened(events)
     ends = {event["id"]: event for event in events if event["what"] in OUTCOMES}
@@ -164,9 +166,8 @@ def _in_epochs(events: list[Event], flushes: list[Event]) -> Iterator[Event]:
             if first == last:
                 yield {**event, "key": f"{key} ({first})"}
             else:
-                # The test wiped the servers' data during this operation, so the operation may belong before or
-                # after the wipe. The lost-write check uses a separate key for each period between wipes. Yield a
-                # copy for each possible period.
+                # The test wiped the servers' data while this operation was running. We cannot tell which came first, so
+                # yield a copy of the operation for each side of the wipe.
                 overlap.add(event["id"])
                 for number in range(first, last + 1):
                     yield {**event, "key": f"{key} ({number})", "id": f"{event['id']} ({number})"}

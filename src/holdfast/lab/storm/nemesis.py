@@ -178,8 +178,8 @@ class Nemesis:
         self._after(self.crew.target.expiry_s, member, lambda: self._end_leave(member))
 
     def _end_leave(self, member: MemberProcess) -> None:
-        """Finish simulating a graceful restart of the worker process ``member``, which the test has already asked to
-        exit. Kill it if it is still running, and start a new one.
+        """Replace the worker process ``member`` with a new one, after a fault-injection test has asked it to exit. Kill
+        it first if it is still running.
         """
         self.crew.kill(member)
         self._replace(member, "leave")

@@ -73,8 +73,8 @@ def die_with_parent() -> None:
 
 
 def set_up_worker(options: dict[str, Any]) -> tuple[StormMember, list[Workload]]:
-    """Set up one worker process of a fault-injection test from its ``options``. Return its shared state, and the
-    activities that it will repeat, such as incrementing a counter.
+    """Set up one worker process of a fault-injection test from its ``options``. Return an object that represents the
+    worker, and the activities that it will repeat, such as incrementing a counter.
     """
     if options.get("rival"):
         from ..rivals.member import RivalCounter, RivalMember

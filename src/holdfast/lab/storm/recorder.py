@@ -49,8 +49,8 @@ class Recorder:
         self.session: Session | None = None
         # Maps the name of each lock that this client is waiting for to the request's id in the test's event log.
         self._asks: dict[str, str] = {}
-        # The locks that this client holds: {holdfast's id for the lock request: (its id in the
-        # test's event log, lease state)}.
+        # The locks that this client holds now, by lock request id. Each value is a pair: the id to use in log entries,
+        # and the state of the lease.
         self._held: dict[str, tuple[str, ClaimState]] = {}
         self._numbers = itertools.count(1)
 
@@ -130,8 +130,8 @@ class Recorder:
             self.gave_up(key, "over")
             return
         if key not in self._asks:
-            # Every acquisition in the test's event log needs a matching request. Some locks, such as those of
-            # partitions, are assigned without a request, so log one now.
+            # The log must show a request before each acquisition of a lock. This lock was assigned to the client
+            # without a request, so log one now.
             self.ask(key)
         id = self._asks.pop(key)
         self._held[event.claim.id] = id, claim_state

@@ -214,8 +214,10 @@ def _record_final_state(
 
 
 def _claims(client: Client) -> dict[str, list[int]]:
-    """Return the fencing tokens in each lock's queue, keyed by names such as "lock:invoice". Waiters are included,
-    since a client gets its token when it joins the queue.
+    """Return the fencing tokens of all holders and waiters, for every lock on the server that
+    ``client`` is connected to.
+
+    For example: ``{"lock:invoice": [7, 8]}``. A waiter gets its token when it starts to wait.
     """
     session = client.session
     found = drive(session.call(session.engine.list("")))

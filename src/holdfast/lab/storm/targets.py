@@ -146,8 +146,8 @@ def _observed_expiry_s(ttl_s: float) -> float:
     This is for backends such as S3, which cannot expire leases. There, a waiting client uses its own clock to
     decide that a lease has expired.
     """
-    # This backend cannot expire leases, so a waiting client must see a lease stay unchanged for one whole TTL. It may
-    # start watching almost one TTL after the last renewal. That makes two TTLs.
+    # Waiting clients detect an expired lease themselves, by watching it go unrenewed for one TTL. At worst they start
+    # watching one TTL late, hence the factor 2.
     return 2 * ttl_s * (1 + DRIFT_SHARE)
 
 

@@ -104,7 +104,8 @@ class NodeList:
         if len(self.nodes) == MAX_NODES:
             text.wrong(at, f"a nodes file has {MAX_NODES:,} nodes at most, and this one has more")
         if weight is None:
-            # The user left this server's weight blank. That is reported as an error later if other servers have one.
+            # A file must not give weights to some servers and leave others blank. Remember this blank
+            # weight, to check that at the end.
             self._blank.append((name, at))
         self._weighted |= weight is not None
         number = 1.0 if weight is None else self._number(name, weight, at if weight_at is None else weight_at)
@@ -163,10 +164,11 @@ class NodeList:
             self.text.wrong(at, f"the first entry, {first!r}, looks like a heading rather than a node: {hint}")
 
     def described(self, options: dict[str, Any] | None = None, at: Position = None) -> DescribedNodes:
-        """Finish parsing a configuration file, and return its servers together with ``options``.
+        """Return the servers that were read from a configuration file, bundled with the file's ``options``. Call this
+        after reading the whole file.
 
-        Raise `Misuse` if the file lists no servers. The error points to the file position ``at``. Also raise `Misuse`
-        if some servers have a weight and others have a blank one.
+        Raise `Misuse` if there are no servers, citing the file position ``at``. Also raise it if the weight is filled
+        in for some servers but left blank for others.
         """
         if not self.nodes:
             self.text.wrong(at, "there are no nodes")

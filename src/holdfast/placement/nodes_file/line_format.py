@@ -32,8 +32,7 @@ _OTHER_FORMAT = re.compile(r"""[<>|;`“”„‘’]|^[{}]|^//|^["']|["':]$|^\[
 
 def read_names(text: NamedText, *, exact: bool = True) -> DescribedNodes:
     """Parse a list of server names such as ``a,b,c``, or ``a=2,b=1`` with weights."""
-    # With `exact`, server names are taken literally and may contain anything but a comma. Without it, suspicious names
-    # such as "---" are rejected.
+    # Unless `exact` is true, reject server names that look like mistakes, such as "---".
     nodes = NodeList(text, exact=exact)
     at = len(text.text) - len(text.text.lstrip())
     weight: str | None = None

@@ -111,8 +111,8 @@ def _check_above(text: NamedText, header: Header, columns: int) -> None:
     at = 0
     for line in above:
         filled = [cell for cell in _cells(line, header.separator) if cell.strip()]
-        # In a one-column list of servers, a title above the header row looks just like a server name. Assume that it is
-        # a title if it is capitalized and a blank line comes before the header row.
+        # In a CSV file with one column, a title line looks just like a data row. Treat a line as a title if it is
+        # capitalized, and a blank line separates it from the column heading.
         is_title = line.startswith(("#", "sep=")) or (columns == 1 and is_apart and line.lstrip('"')[:1].isupper())
         if len(filled) == columns and not is_title:
             text.wrong(at, "this row is above the header of the table: remove it, or put it below if it is a node")

@@ -230,14 +230,14 @@ class StoreAdmin:
     def wait(
         self, timeout_s: float | None = None, *, told: Callable[[Mapping[str, str]], object] | None = None
     ) -> bool:
-        """Wait until all servers of the key-value store answer and have all their data. Return False
-        after ``timeout_s`` seconds.
+        """Wait until every server of the key-value store is up and has all its data. Return False if
+        ``timeout_s`` seconds pass first.
 
-        It is then safe to stop any one server, so call this between the steps of a rolling restart. While waiting, this
-        method copies missing data to the servers.
+        Call this between the steps of a rolling restart. Once it returns True, any one server can safely be stopped.
+        While waiting, it copies missing data to the servers.
 
-        ``told`` is a progress callback. It gets a dict from each unready server to the reason, at first
-        and whenever these change.
+        The callback ``told`` reports progress. It receives a dict of ``{server name: why it is not ready}``, once at
+        the start and again after each change.
         """
 
         def kinds(unready: Mapping[str, str]) -> dict[str, str]:
@@ -307,8 +307,7 @@ class StoreAdmin:
     @contextmanager
     def _connect(self, map: StoreMap, *, checks: bool = True) -> Generator[RunningStore]:
         """Connect to the servers of a store, and disconnect at the end of the ``with`` block."""
-        # Pass `checks=False` to connect without writing anything. Otherwise a health check runs first, and flags
-        # servers that have missed writes for repair.
+        # Connecting normally runs a health check, which may write to the servers. Pass `checks=False` to skip it.
         access = RunningStore(map, _OPTIONS, None, founds=False, checks=checks)
         try:
             yield access

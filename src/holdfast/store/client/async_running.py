@@ -81,8 +81,8 @@ class AsyncRunningStore(StoreClientState):
     # servers of the key-value store.
 
     async def execute(self, operation: Operation[T]) -> T:
-        """Send the requests of ``operation``, such as a health check, to the servers of the key-value store. Return its
-        result. The timeout for background work applies.
+        """Run ``operation``, such as a health check, on the servers of the key-value store, and return its result. The
+        time limit is `BACKGROUND_S` seconds.
         """
         return await self.link.run(operation, monotonic() + BACKGROUND_S)
 

@@ -223,8 +223,9 @@ class _BatchWriter:
             await self.flush()
 
     async def flush(self) -> Restored:
-        """Write the current batch of a backup to the key-value store. Return running totals of the keys that were
-        written, and of those skipped, for example because they had expired.
+        """Write the buffered keys to the key-value store that is being restored from a backup.
+
+        Return how many keys have been written and skipped since the restore began.
         """
         items, self._batch, self._size = self._batch.values(), {}, 0
         now_ms, node_ms = self._store.now_ms(), self._store.time.node_ms
@@ -265,8 +266,8 @@ async def delete_copies(
     Only keys that start with ``prefix`` are considered. The function ``gone`` takes a batch of keys and returns
     those that have disappeared. With ``dry``, keys are counted but not deleted.
     """
-    # `copied=True` lists only keys whose value was imported from Redis. A key that an application has overwritten
-    # since then must not be deleted.
+    # Only keys that were imported from another database may be deleted here, so list just those (`copied=True`). Keys
+    # that an application wrote must stay.
     scan, count = KeyScan(store, prefix, copied=True), 0
     while not scan.done:
         page = await next_page(store, scan)

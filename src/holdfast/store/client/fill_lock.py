@@ -43,11 +43,10 @@ _retry_at: weakref.WeakKeyDictionary[Client | AsyncClient, float] = weakref.Weak
 
 
 def _first_wait_s(client: Client | AsyncClient, wait_s: float) -> float | None:
-    """Return the timeout in seconds for the first attempt to take the lock that guards computing a missing cache value.
-    Return None to skip the lock.
+    """Return how many seconds to wait for a lock after a cache miss, or None to compute the value without locking.
 
-    The timeout is normally `REACH_S`, capped at ``wait_s``. While the lock server is down, the lock is skipped. But
-    every `RETRY_S` seconds, one call returns 0, to test whether the server is back.
+    The first wait is short, and never longer than ``wait_s``. While the lock server is down, the result is None, except
+    for an occasional 0 to test whether it is back.
     """
     retry_at = _retry_at.get(client)
     if retry_at is None:
@@ -75,15 +74,15 @@ class _Wait:
         self.timeout_s = first_wait_s
 
     def goes_on(self, queue: Snapshot) -> bool:
-        """Return whether to keep waiting for the process that holds the lock and is computing a missing cache value.
+        """After a cache miss, return whether to keep waiting while another process computes the value under a lock.
 
-        Give up when time runs out, or when the lock has passed to a new holder. Call this after each failed attempt to
-        acquire the lock. ``queue`` shows the lock's current holders and waiters.
+        Call this after each failed attempt to get that lock. ``queue`` shows who holds it now. Stop waiting on timeout,
+        or if the holder has changed, since the previous holder probably failed.
         """
         now = monotonic()
         if now < self._began + self.timeout_s / 2:
-            # Acquiring a lock fails at once if the caller already holds it, and nothing else fails this early. So stop
-            # waiting: the caller would be waiting for itself.
+            # The attempt to acquire the lock failed long before its timeout. That means the caller already holds the
+            # lock, and would be waiting for itself.
             return False
         holder = max((claim.token for claim in queue.admitted), default=self._holder)
         if now >= self._until or self._holder not in (None, holder):

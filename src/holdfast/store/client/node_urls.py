@@ -21,10 +21,10 @@ from .running import RunningStore
 
 
 class CheckedServer(NamedTuple):
-    """The result of checking a database server before its URL is changed in the configuration.
+    """What was found by trying out a new URL for a server of the key-value store, before saving that URL.
 
-    ``marker`` is the status record read from the server at the new URL. ``moved`` says whether the network address
-    changes. ``restarted`` says whether the server has restarted since it wrote ``marker``.
+    ``marker`` is the metadata that the server keeps about itself. ``moved`` is True if the new URL has a different host
+    or port. ``restarted`` is True if the server has restarted since writing its metadata.
     """
 
     marker: NodeMarker
@@ -72,8 +72,8 @@ async def adopt_servers(access: RunningStore, map: StoreMap, checked: Mapping[st
     # Tell every server that the configuration has a new version, so that it can alert clients that use the old one. An
     # empty write does this, because every write carries the version in `map.origin`.
     await access.execute(send_all({name: [WriteRecords(map.origin, [])] for name in map.servers}))
-    # When a server is moved to a new address, its data may be copied while clients still write to the original. The
-    # copy could lack those writes, so flag the moved server for repair.
+    # A server that was moved to a new address may lack the last writes that went to its old address. Mark it as out of
+    # date, so that it gets those writes from the other replicas.
     for name, server in checked.items():
         if server.moved and not server.restarted and server.marker.state == SERVING:
             await fall_behind(access, map, name, server.marker.incarnation)

@@ -76,8 +76,8 @@ class KeyScan:
         # (groups of keys) to list from it.
         self._reads: list[tuple[str, set[int]]] = []
         self._cursor = 0
-        # Keys whose replicas had different versions. Each was handled when it was first seen, and is skipped when it
-        # turns up on another server.
+        # The keys to skip for the rest of this key listing, so that none is listed twice. A key is added when its
+        # replicas disagree, because the listing then picks the newest version right away.
         self._decided: set[RecordKey] = set()
         self._plan(range(self._map.partitions))
 
@@ -112,12 +112,11 @@ class KeyScan:
         return KeyPage(self._listed(found, later))
 
     def _listed(self, found: Mapping[RecordKey, Record], later: Mapping[RecordKey, list[Record]]) -> list[RecordKey]:
-        """Filter ``found``, a page of keys from one server, so that a scan of all replicas reports each key only once.
-        Deleted and expired keys are left out.
+        """Return the keys in ``found``, a page from one server, that belong in a listing of all keys. Leave
+        out deleted and expired keys.
 
-        ``later`` has the same keys' records on the servers that are still to be scanned. If all versions
-        of a key agree, the last server reports it. If they differ, the newest version is used now, and the
-        key is ignored from then on.
+        To avoid duplicates, also leave out keys that the remaining servers will list. ``later`` has those
+        servers' copies of each key.
         """
         now_ms, keys = self._context.now_ms(), list[RecordKey]()
         for key, head in found.items():
@@ -191,10 +190,10 @@ class KeyScan:
         return page  # type: ignore[no-any-return]
 
     def _found_later(self, found: Mapping[RecordKey, Record]) -> Operation[dict[RecordKey, list[Record]]]:
-        """Look up ``found``, a page of keys from one server, on the replicas that are still to be scanned. This helps
-        to avoid listing a key twice.
+        """Return the metadata that other replicas have for each key in ``found``.
 
-        Return a dict from each key to its records on those replicas. The records have metadata only, and no values.
+        Listing all keys visits the servers one by one, and only those not yet visited are asked here. The caller thus
+        learns which keys will turn up again, and can avoid duplicates.
         """
         asked: defaultdict[str, list[RecordKey]] = defaultdict(list)
         for name, partitions in self._reads[1:]:

@@ -84,8 +84,9 @@ class SingleFlight:
             while not acquired:
                 left_s = until - monotonic()
                 acquired = found.lock.acquire(timeout=min(max(0.0, left_s), RECHECK_S))
-                # Go on without the lock if time is up, or if a lock holder has raised an error. The waiting threads
-                # would probably hit the same error, and should not have to queue for it.
+                # The lock only keeps several threads from computing the same value. Stop waiting for it on
+                # timeout, or if another thread's computation has failed. Otherwise the threads might queue
+                # up just to fail one by one.
                 if left_s <= RECHECK_S or found.failures > failures:
                     break
             yield
@@ -121,8 +122,8 @@ class AsyncSingleFlight:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(min(left_s, RECHECK_S)):
                         acquired = await found.lock.acquire()
-                # Go on without the lock if time is up, or if a lock holder has raised an error. The waiting tasks
-                # would probably hit the same error, and should not have to queue for it.
+                # The lock only keeps several tasks from computing the same value. Stop waiting for it on timeout, or if
+                # another task's computation has failed. Otherwise the tasks might queue up just to fail one by one.
                 if left_s <= RECHECK_S or found.failures > failures:
                     break
             yield

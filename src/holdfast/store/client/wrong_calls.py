@@ -120,8 +120,8 @@ def explained(kind: C) -> C:
     """
     for name, method in list(vars(kind).items()):
         if name == "__init__":
-            # The constructor gets server URLs, which may contain passwords. `hide_variables` drops the traceback of its
-            # errors, so error trackers cannot show those URLs.
+            # The arguments of `__init__` may include URLs with passwords. `hide_variables` keeps
+            # them out of crash reports.
             setattr(kind, name, hide_variables(_explained(method)))
         elif inspect.isfunction(method) and not name.startswith("_"):
             setattr(kind, name, _explained(method))

@@ -68,9 +68,10 @@ class ValueCache:
 
         The ticket becomes invalid if the key is written meanwhile. That keeps `end_read` from caching a stale value.
         """
-        # A cached value is dropped when a replica reports a write to its key. So cache only if every write quorum
-        # includes a replica that reports to this client. Never cache a key that is moving between servers.
+        # `names` are the key's replicas. `others` is empty unless the key is moving to other servers.
         (names, *others) = map.sets(map.partition(key))
+        # Do not cache a key if this client could miss a change to it. That can happen while the key is moving, or if
+        # too few of its replicas send this client invalidation messages.
         if others or sum(name in self._reporting for name in names) <= len(names) - map.write:
             return None
         ticket = object()

@@ -65,8 +65,8 @@ class WriteStamp(NamedTuple):
 
     @property
     def is_copy(self) -> bool:
-        """Whether the value that has this version number came from a bulk import, such as a restored backup, rather
-        than from an ordinary write.
+        """Whether this version number was assigned by a bulk import, such as restoring a backup, rather than
+        by an application's write.
         """
         return self.writer < COPY_WRITERS
 
@@ -75,19 +75,19 @@ NONE = WriteStamp(0, 0, 0)
 
 
 def client_writer(random: float) -> int:
-    """Return a tie-breaker ID for an ordinary write, given a random number from 0 to 1. The ID decides between
-    concurrent writes of the same key.
+    """Return a writer ID for an application's write, given a ``random`` number from 0 to 1. Among concurrent writes of
+    a key, the highest ID wins.
 
-    The result is at least `COPY_WRITERS`, because lower IDs are reserved for bulk imports.
+    IDs below `COPY_WRITERS` are never returned, because bulk imports use those.
     """
     return COPY_WRITERS + int(random * (MOST - COPY_WRITERS))
 
 
 def copy_writer(random: float) -> int:
-    """Return a tie-breaker ID for a write made by a bulk import, given a random number from 0 to 1. The ID decides
-    between concurrent writes of the same key.
+    """Return a writer ID for a bulk import, given a ``random`` number from 0 to 1.
 
-    The result is below `COPY_WRITERS`, so imported values can later be recognized by their ID.
+    Among concurrent writes of a key, the highest ID wins. Imports get IDs below `COPY_WRITERS`, so they lose to
+    applications, which get the higher ones.
     """
     return int(random * COPY_WRITERS)
 
@@ -114,10 +114,9 @@ class Record(NamedTuple):
 
     @property
     def highest(self) -> WriteStamp:
-        """The version that a new write of this key has to exceed.
+        """The version number that the next write of this key has to exceed.
 
-        Usually this is the stored value's version. It is higher if a client has reserved a higher version, as a
-        compare-and-set does before it writes.
+        It is the stored value's version, or the version promised to a Paxos proposer (``fence``), whichever is higher.
         """
         return max(self.stamp, self.fence)
 
@@ -168,7 +167,9 @@ def stored_key(key: RecordKey) -> bytes:
 
 
 def record_key(stored: bytes) -> RecordKey:
-    """Split a stored key such as ``002a:name`` into its hex prefix, a partition number, and the user's key."""
+    """Split a stored key into its partition number and the user's key. For example,
+    ``002a:name`` gives 0x2a and ``name``.
+    """
     if stored[4:5] != b":":
         raise Misuse(
             f"cannot read the key {stored[:40]!r} on a node of the store: another release of holdfast stored "

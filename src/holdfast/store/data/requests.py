@@ -15,10 +15,10 @@ T = TypeVar("T")
 
 
 class RequestOrigin(NamedTuple):
-    """A header that a client sends with its requests to a key-value store: the store's ID, and the version of
+    """A request header with the ID of the client's key-value store, and the version (``epoch``) of
     the client's configuration.
 
-    A server refuses the request if it belongs to another store, or if the configuration is outdated.
+    With it, a server can reject clients that have reached the wrong store, or whose configuration is outdated.
     """
 
     store: str
@@ -79,11 +79,13 @@ class WriteReply(NamedTuple):
 
     # The state of the replying server: SERVING (up to date), BEHIND (missed writes) or EMPTY (lost its data).
     state: str
-    # The outcome for each key in the write request. `KEPT`: stored. `NEWER`: already superseded, which counts as
-    # success. `FENCED`: refused, because its version is below the key's minimum.
+    # The outcome for each key in the write request:
+    # - `KEPT`: the server stored the value.
+    # - `NEWER`: the server already has a newer value. This counts as success.
+    # - `FENCED`: the server rejected the write as outdated.
     outcomes: Sequence[str]
-    # For each key in the write request: None if the server stored the value, or else the highest version
-    # that it has seen for that key.
+    # One entry per key in the write request. If the value was not stored, the entry is the version number that a retry
+    # has to exceed. Otherwise it is None.
     highest: Sequence[WriteStamp | None]
 
 
@@ -104,11 +106,10 @@ class FenceReply(NamedTuple):
     """
 
     state: str
-    # Whether the server has set the requested minimum version for writes to the key. `KEPT` means yes. `FENCED` means
-    # no, because it has already seen a higher version.
+    # The server's answer to a Paxos prepare request. `KEPT` is a promise to reject older proposals. `FENCED` is a
+    # refusal, because the server has already seen a newer proposal.
     outcome: str
-    # The server's current record of the key, with its version and value. If `outcome` is
-    # `FENCED`, the value is omitted.
+    # The value and version that the server has for the key. A server that refuses the request leaves out the value.
     record: Record
 
 
@@ -167,7 +168,8 @@ class ProbeNode(NamedTuple):
     """A health probe for one server of a store. It asks for the server's state, such as whether it has all its data."""
 
     origin: RequestOrigin
-    # Whether to include the Redis server's eviction policy in the health check. That doubles the server's time for it.
+    # Whether this health check also asks Redis for its eviction policy. Asking makes the check
+    # twice as costly for Redis.
     settings: bool = True
 
 
@@ -189,7 +191,8 @@ class ProbeReply(NamedTuple):
     run_id: str
     # The server's error message if it currently rejects writes, and otherwise empty.
     refuses: str = ""
-    # The server's uptime, or None if unknown. Only servers that are not yet part of a cluster report it.
+    # The server's uptime, or None if not reported. Only an uninitialized server reports it, because a short uptime
+    # suggests that a restart may have wiped its data.
     up_ms: int | None = None
     # The Redis server's eviction policy, such as "allkeys-lru". Empty if it never evicts keys, or if the client
     # did not ask for the policy.
@@ -390,10 +393,10 @@ class Round(NamedTuple):
 
 
 class FetchNewMap(NamedTuple):
-    """An instruction to a client of the key-value store to reload its list of servers, because version ``epoch`` of
-    that list exists.
+    """A request that a read or write yields when it learns that the client's list of servers is outdated. ``epoch`` is
+    the version of the newer list.
 
-    The result is the new list, or the old one if loading fails.
+    The client reloads the list and sends it back. If loading fails, it sends back the old list.
     """
 
     epoch: int

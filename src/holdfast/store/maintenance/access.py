@@ -116,12 +116,12 @@ async def all_pages(
     effort: float,
     between: Callable[[], Awaitable[None]],
 ) -> None:
-    """Go through all records on one server in batches, for example to copy them to other replicas.
+    """Process all records on one server in batches, for example to copy them to other replicas.
 
-    ``page(cursor)`` returns the work to do for one batch, and the client ``access`` runs it. After each batch,
-    ``counts`` is updated and the callback ``between`` is awaited.
+    ``page(cursor)`` builds the requests for one batch, and the client ``access`` sends them. ``counts`` collects
+    statistics. ``between()`` is awaited after each batch.
 
-    ``effort`` limits the load. With 0.25, the loop works for a quarter of the time, and sleeps for the rest.
+    ``effort`` is the fraction of time spent working rather than sleeping, such as 0.25.
     """
     cursor = 0
     while True:

@@ -185,6 +185,8 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
         markers = {name: marker for name, marker in markers.items() if name not in evicting}
         unusable |= evicting
     if map.is_static and not markers and not served:
+        # Servers that have only just started may be empty because they crashed. `young` is how many milliseconds to
+        # wait before treating them as new.
         young = 0 if unusable else young_ms(map, replies)
         if young or unusable or (map.strict and len(replies) < len(map.servers)):
             # It is not safe to create a new store yet. A server that has only just started may have lost an existing
@@ -218,12 +220,11 @@ def diagnose(map: StoreMap, replies: Mapping[str, ProbeReply], history: NodeHist
 def _missed_writes(
     replies: Mapping[str, ProbeReply], markers: Mapping[str, NodeMarker], ages: Mapping[str, int], history: NodeHistory
 ) -> Iterator[NodeNeed]:
-    """Yield a task "mark as out of date" for each replica that has missed a write but still
-    reports itself as up to date.
+    """Find the replicas that have missed a write without knowing it. For each, yield a maintenance task that
+    will mark it as out of date.
 
-    ``replies`` are the servers' health check replies, and ``markers`` their status records. ``ages``
-    has the milliseconds since each was last known to be up to date. ``history`` says when this client
-    last saw each miss a write.
+    ``replies`` and ``markers`` are what the replicas reported in a health check. ``ages`` has the milliseconds since
+    each was last up to date. ``history`` has the missed writes that this client noticed.
     """
     others_accept = not all(reply.refuses for reply in replies.values())
     for name, marker in markers.items():
@@ -251,10 +252,10 @@ def _empty_nodes(markers: Mapping[str, NodeMarker]) -> Iterator[NodeNeed]:
 
 
 def _too_old(map: StoreMap, name: str, age_ms: int, ages: Mapping[str, int], markers: Mapping[str, NodeMarker]) -> bool:
-    """Return whether the server ``name`` is so far out of date that its data should be discarded and copied afresh.
+    """Return whether the replica ``name`` is so stale that its data should be discarded and copied afresh.
 
-    It was last up to date ``age_ms`` milliseconds ago. That is too old if it exceeds the ``ages`` of enough other
-    replicas by more than `TOO_OLD_MS`.
+    It was last up to date ``age_ms`` milliseconds ago, and ``ages`` has the same figure for every server. It is too
+    stale if servers that are over `TOO_OLD_MS` fresher can replace all its data.
     """
     # Discarding a stale server's data must not destroy the last copy of a key. So first find the servers that still
     # have their data and are much more up to date.
@@ -279,17 +280,17 @@ def counts(marker: NodeMarker | None) -> bool:
 
 
 def complete(map: StoreMap, names: tuple[str, ...], name: str, markers: Mapping[str, NodeMarker]) -> list[str] | None:
-    """Choose which of the replicas ``names`` to copy from, so that every acknowledged write is on at least one of them.
-    Return None if too few are available.
+    """Choose source servers for copying data to the server ``name``, from among the replicas ``names``.
 
-    ``name`` is the destination of the copy, and is never chosen. ``markers`` shows which servers have lost their data.
-    ``map`` has the quorum sizes.
+    Choose enough of them to include every acknowledged write. Return None if too few are up and intact, according to
+    the health reports in ``markers``.
     """
-    # Find the replicas that could supply data to the server `name`. `counts` rules out those that did not answer
-    # or have lost their own data.
+    # Data can be copied only from replicas that are up and have not lost their own data. The
+    # function `counts` tests for that.
     others = [other for other in names if other != name and counts(markers.get(other))]
     if not map.strict:
-        return others  # A non-strict store is a cache and may lose writes, so any number of source replicas will do.
+        # A store that is used as a cache may lose writes, so it can copy from however few replicas are left.
+        return others
     return others[: map.covering] if len(others) >= map.covering else None
 
 
@@ -317,10 +318,10 @@ def to_compare(map: StoreMap, sums: Mapping[str, Mapping[int, int]]) -> tuple[di
 
 
 def to_fill(map: StoreMap, name: str, markers: Mapping[str, NodeMarker]) -> dict[int, list[str]] | None:
-    """Plan how to restore the lost data of the server ``name`` from other replicas.
+    """Plan how to refill the server ``name`` of a replicated store after it has lost its data.
 
-    Return a dict that maps each of its partitions (shards) to the servers to copy from. Return None if too few replicas
-    of some partition are intact, according to their status records in ``markers``.
+    Return ``{partition number: servers to copy from}``, or None if some partition has too few intact replicas. ``map``
+    says which servers hold each partition. ``markers`` says which servers are intact.
     """
     sources: dict[int, list[str]] = {}
     for partition in range(map.partitions):

@@ -42,8 +42,8 @@ class NodeHistory(NamedTuple):
     server has lost data or missed writes.
     """
 
-    # The ID that each server reported when this client last found its data intact. A server gets a new ID
-    # whenever it loses its data.
+    # The last known ID of each healthy server, by server name. A server gets a new ID when it loses its data, so a
+    # change of ID reveals the loss.
     served: Mapping[str, str]
     # The servers that were seen in service within the last `LATELY_S` seconds.
     lately: Container[str]
@@ -55,13 +55,12 @@ NO_HISTORY = NodeHistory({}, (), {})
 
 
 def taken_for_new(map: StoreMap, markers: Mapping[str, NodeMarker], history: NodeHistory) -> list[str]:
-    """Return the names of the servers that claim to be new, but have in fact been wiped.
+    """Return the names of the servers that lost their data, and were then wrongly initialized as brand-new servers.
 
-    ``markers`` has each server's current status and ID. A wipe changes the ID, so it no longer matches the one that
-    this client remembers in ``history``.
+    Losing data changes a server's ID. So compare the current IDs in ``markers`` with the earlier ones in ``history``.
     """
-    # Clients can mistake wiped servers for new ones only if the server list is hard-coded (`is_static`), because only
-    # then do they initialize a store themselves. A cache (not `strict`) may lose data, so it needs no check.
+    # Look for wiped servers that were wrongly initialized as new. That can happen only with a hard-coded server list
+    # (`is_static`), and matters only if the store must not lose data (`strict`).
     if not (map.is_static and map.strict):
         return []
     served = history.served
@@ -82,12 +81,11 @@ def served_before(markers: Collection[NodeMarker], history: NodeHistory) -> bool
 
 
 def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
-    """Return how many milliseconds to wait before initializing a replicated store on servers that look unused.
+    """Return how many milliseconds to wait before creating a new key-value store on empty servers, given
+    their uptimes in ``replies``.
 
-    They may just have lost their data in a restart, and running clients need time to notice that. So each must report
-    an uptime of `FOUNDING_MS` in ``replies``.
-
-    Caches never wait, and nor do stores that an operator creates.
+    A server that has just started may be empty because it crashed. Waiting gives the clients of an existing store
+    time to detect that data loss.
     """
     if not (map.is_static and map.strict):
         return 0
@@ -96,11 +94,10 @@ def young_ms(map: StoreMap, replies: Mapping[str, ProbeReply]) -> int:
 
 
 def begins_as(map: StoreMap, served: bool) -> str:
-    """Return the label for a server that is found without data: `NEW`, or `RETURNED` if it is
-    presumed to have lost its data.
+    """Classify an empty server: `NEW` if it was never used, or `RETURNED` if it has presumably lost its data.
 
-    A loss is presumed if the key-value store has been in use before (``served``), unless
-    ``map`` configures it as a cache.
+    ``served`` says whether the key-value store has been in use before. ``map`` is the store's configuration.
     """
-    # A cache (not `strict`) is allowed to lose data, so it treats even a wiped server as `NEW`.
+    # `RETURNED` flags a server as having lost its data. That matters only if the store promises to keep its data
+    # (`strict`), and not if it is just a cache.
     return RETURNED if served and map.strict else NEW

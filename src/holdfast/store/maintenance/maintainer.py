@@ -81,7 +81,8 @@ class StoreMaintainer:
     def __init__(self, access: StoreAccess, *, effort: float = EFFORT, founds: bool = True) -> None:
         # `effort` throttles repairs of replicas: with 0.25, a repair works for a quarter of the time.
         check_effort(effort)
-        # `founds` is the permission to initialize a new key-value store on servers that have never been used.
+        # With `founds=False`, this worker only maintains an existing key-value store, and never
+        # creates one on empty servers.
         self._access, self._effort, self._may_create_store = access, effort, founds
         self.counts = RepairCounts()
         self.closing = self._runs = False
@@ -103,8 +104,8 @@ class StoreMaintainer:
         Quick fixes are made right away. For example, the store is created if all its servers are new. Slow work, such
         as copying data, is left to background maintenance.
         """
-        # Servers that are empty and have only just started may have lost their data in a restart. Before treating them
-        # as unused, wait a few seconds and check them again.
+        # Check the servers' health. If all are empty and have only just started, they may have crashed and lost their
+        # data. Give other clients a few seconds to detect that, before creating a new store on them.
         await self.round()
         until = self._access.now() + 2 * SETTLE_S
         while self._may_create_store and self.diagnosis.young_ms and self._access.now() < until:
@@ -191,8 +192,8 @@ class StoreMaintainer:
             health.probe_answered(name)
         for need in diagnosis.needs:
             if need.what in (DELIVER, MISSED):
-                # This server has missed writes, so avoid reading from it until the next health check. Allow three check
-                # intervals, in case that check is late.
+                # This server has missed writes, so avoid reading from it for a while. Each health check extends that
+                # time until the server has caught up. Three check intervals leave room for a late check.
                 health.set_aside(need.node, 3 * PROBE_S)
         for name in health.refusing.intersection(replies):
             if not replies[name].refuses:
@@ -204,9 +205,9 @@ class StoreMaintainer:
                 # The Redis server `name` may silently evict keys when its memory is full, so move it to the
                 # back of the order for reads.
                 health.set_aside(name, 3 * PROBE_S)
+                # Warn that this Redis server may evict keys. Admin commands, for which `_may_create_store` is False,
+                # show that in their own output instead.
                 if self._may_create_store:
-                    # Log the unsafe eviction policy. The condition above leaves out admin commands, because their
-                    # status report already shows the problem.
                     self._warn(f"{name} evicts", f"node {name} {why}")
         due = self._due
         self._tries = Counter({need: tries for need, tries in self._tries.items() if need in diagnosis.needs})
@@ -221,8 +222,8 @@ class StoreMaintainer:
         chance = self._access.random()
         if need.detail == OVERDUE:
             return chance * OVERDUE_S
-        # Back off exponentially after failed attempts. Before restoring a wiped server (`FILL`), wait `SETTLE_S` more.
-        # A write that it acknowledged may still be on its way to the other replicas, and the restore must include it.
+        # Use a random exponential backoff. Restoring a wiped server from other replicas (`FILL`) waits an extra
+        # `SETTLE_S`, so that writes in flight reach those replicas first.
         return (SETTLE_S if need.what == FILL else 0.0) + chance * MOST_DELAY_S * 2.0 ** min(self._tries[need], 4)
 
     async def _try(self, need: NodeNeed) -> bool:
@@ -256,8 +257,8 @@ class StoreMaintainer:
                 need.detail,
             )
         elif need.what == FOUND:
-            # Initialize a new key-value store on empty servers. Note them as "in use" first, because other threads may
-            # start writing at once. Without that note, a server that lost those writes would look unused.
+            # Create a new key-value store on empty servers. Other threads can write to it at once. So first remember
+            # that the servers are in use, or this client could later mistake a wiped server for a new one.
             new = {name: marker._replace(state=SERVING) for name, marker in self.diagnosis.markers.items()}
             self._memory.remember(new, access.now())
             await serve_all(access, map, self.diagnosis.markers)
@@ -310,8 +311,8 @@ class StoreMaintainer:
         """Deliver the writes that the server ``name`` missed. The server ``holder`` has kept them in the meantime."""
         map, marker = self._access.map, self.diagnosis.markers.get(name)
         if marker is not None and marker.state == SERVING:
-            # Another server saved writes for `name` while it was unavailable (hinted handoff), but that backlog may be
-            # incomplete. So mark `name` as out of date, which triggers a full repair.
+            # The server `name` has missed writes, and the backlog that another server kept for it may lack some of
+            # them. So mark `name` as out of date, to trigger a full repair.
             await fall_behind(self._access, map, name, marker.incarnation)
         await self._pages(partial(deliver_page, map, holder, name))
 

@@ -51,8 +51,8 @@ def turnstile_of(engine: Capabilities, name: str) -> Turnstile:
     """Return the identifier of the lock that a client must hold to add or remove servers of
     the key-value store ``name``.
     """
-    # The list of servers is saved on the lock backend. `check_cell` raises `Unsupported` if that
-    # backend cannot save values.
+    # A key-value store keeps its configuration on the lock server. Raise `Unsupported` if that kind of lock
+    # server cannot store values.
     cells.check_cell(engine, name)
     return Turnstile("store", check_name(name, "store's name"), 1, announces=engine.groups)
 
@@ -95,10 +95,10 @@ async def progress(session: Session, name: str) -> ChangeProgress | None:
 
 
 class MapCell:
-    """Exclusive write access to the saved server list (`StoreMap`) of a replicated key-value store.
+    """A handle for editing the saved list of servers of a replicated key-value store.
 
-    The list is saved on holdfast's lock backend. An instance holds a lock there, so only one client at
-    a time can change the list.
+    The handle holds a distributed lock, so only one client at a time can edit the list. The list itself
+    is saved on the lock server.
     """
 
     def __init__(self, session: Session, lease: LeaseBase, opening: CellOpening, map: StoreMap | None) -> None:

@@ -165,8 +165,8 @@ class DataMover:
         """Tell the store's servers the new version number (epoch) of the list of servers, so that they refuse clients
         that still use an older list.
         """
-        # Clients with the old server list must no longer be able to reach a quorum. That takes `needed` replicas of
-        # each key that know the new list, and so reject those clients. A cache (not `strict`) does not wait for any.
+        # Clients that still use the old server list must be shut out. A server rejects them once it is told of the new
+        # list. `needed` is how many replicas must be told, so that the rest are too few for a quorum.
         needed = map.replicas - min(map.write, map.read) + 1 if map.strict else 0
         sets = _old_sets(map)
         until = self._access.now() + self._patience_s
@@ -233,8 +233,8 @@ class DataMover:
         """Delete the leftover copies of keys from the servers that no longer own them, as the
         last step of a rebalancing.
         """
-        # It is safe to skip a server that does not answer. Its obsolete keys will be deleted before a later
-        # rebalancing moves data to it.
+        # After a rebalancing, delete the old copies of the keys that have moved. Skipping an unreachable server is
+        # safe, because the next rebalancing cleans it up before moving data to it.
         await self._tell_epoch(map, before.servers)
         for name in before.servers:
             try:
@@ -254,8 +254,8 @@ class DataMover:
 
     async def _markers(self, map: StoreMap) -> dict[str, NodeMarker]:
         markers = diagnose(map, await self._access.execute(probe(map))).markers
-        # Leave out servers that do not know the current version (`epoch`) of the server list. They still accept writes
-        # from outdated clients, so a data migration that read from them could miss writes.
+        # Migrate data only from servers that know the current configuration version (`epoch`). The others still accept
+        # writes from clients that are unaware of the migration, and those writes might never be copied.
         return {name: marker for name, marker in markers.items() if marker.epoch == map.epoch}
 
     async def _pages(self, page: Callable[[int], Operation[CopyPage]]) -> None:
@@ -285,10 +285,10 @@ class DataMover:
 def to_move(
     map: StoreMap, pending: Iterable[int], markers: dict[str, NodeMarker], random: Callable[[], float]
 ) -> CopyJob:
-    """Plan a data migration: for each partition (shard) in ``pending``, choose the servers to copy from and to.
+    """Plan a data migration: for each partition in ``pending``, choose the servers to copy from and to.
 
-    ``map`` has the old and the new servers. ``markers`` shows which of them are up and have their data. ``random`` is
-    only passed on to the returned `CopyJob`.
+    ``map`` lists each partition's old and new servers. ``markers`` has the health report of each reachable server.
+    ``random`` is the random number generator for the returned job.
     """
     # If too few of a partition's servers are available, it is left out of this copy plan, and has to move later.
     sources: dict[int, Sequence[str]] = {}
@@ -300,10 +300,10 @@ def to_move(
             continue
         joining = [name for name in new if name not in old]
         able = [name for name in new if counts(markers.get(name))]
-        # The partition is moving to the servers `new`, and its data must reach a write quorum of them. Normally it is
-        # enough to copy it to the newcomers (`joining`). If a newcomer is unavailable, make up for that by copying to
-        # all that are available (`able`).
+        # Normally a partition is copied only to the servers that are gaining it (`joining`).
         if not set(joining) <= set(able):
+            # A server that should receive this partition is unavailable. The data must still reach a write quorum, so
+            # copy it to every available replica (`able`). If those are too few, skip the partition for now.
             if len(able) < (map.write if map.strict else 1):
                 continue
             joining = able

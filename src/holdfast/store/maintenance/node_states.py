@@ -67,21 +67,22 @@ async def fall_behind(access: StoreAccess, map: StoreMap, name: str, incarnation
 
 
 async def begin_again(access: StoreAccess, map: StoreMap, name: str, incarnation: str, began_as: str) -> bool:
-    """Mark the replica ``name`` as needing a fresh copy of its data. Clients ignore it until then. ``began_as`` is
-    the reason, such as `STALE`.
+    """Take the server ``name`` out of service until its data has been copied afresh from other replicas. ``began_as``
+    records why, for example `STALE`.
 
-    Return False if the server's ID is no longer ``incarnation``. Otherwise give the server a new ID, and return True.
+    The server gets a new ID. If its current ID is not ``incarnation``, the request is outdated, so
+    change nothing and return False.
     """
     new = new_incarnation(name, began_as, random_id(access))
     return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, new))
 
 
 async def claim(access: StoreAccess, map: StoreMap, name: str, incarnation: str) -> bool:
-    """Leave a note on the server ``name`` that this client is restoring its lost data, so that other clients
-    do not start the same work.
+    """Mark the wiped server ``name`` as "being restored", so that other clients do not start restoring it too.
+    Return whether that succeeded.
 
-    Return whether the note was saved. It is not if the server's ID has changed from ``incarnation``, which happens when
-    the server loses its data again.
+    ``incarnation`` is the server's expected ID. The call fails if the ID has changed, as it does when
+    the server is wiped again.
     """
     return await _change(access, name, ChangeState(map.origin, incarnation, EMPTY, age_ms=0))
 
@@ -91,17 +92,18 @@ async def _change(access: StoreAccess, name: str, change: ChangeState) -> bool:
 
 
 async def accept_loss(access: StoreAccess, began_as: str = RETURNED) -> list[str]:
-    """Give up on restoring the replicas that have lost their data, and put them back into service as they are. Return
-    their names. Acknowledged writes may be lost for good.
+    """Put wiped replicas back into service without restoring their data, and return their names. Acknowledged
+    writes may be lost for good.
 
-    ``access`` is the client of the replicated store. Pass ``began_as=NEW`` if the servers never had any data.
+    ``access`` is the connection to the replicated store. ``began_as`` records why the replicas are empty: `RETURNED`
+    for data loss, or `NEW` if they were never used.
     """
-    # Never pass `began_as=NEW` for a server that has been in use. Other clients would conclude that it was wiped
-    # unnoticed, and would take it out of service again.
+    # `began_as=NEW` declares that the servers were never used. If that is false, clients that remember those servers
+    # will suspect an unnoticed data loss, and take them out of service.
     map = access.map
     for name, reply in (await access.execute(probe(map))).items():
-        # A server with no `marker` is not registered with the replicated store. Register it now, so that it can be put
-        # into service below. Background maintenance might not do so while another server is down.
+        # A server without metadata (`marker`) has not joined the replicated store yet. Add it now, because the
+        # background task that normally does so may be waiting for all servers to be up.
         if reply.marker is None:
             await join(access, map, name, began_as)
     diagnosis = diagnose(map, await access.execute(probe(map)))

@@ -92,10 +92,10 @@ class ProbeMemory:
         return {name: reply._replace(evicts=self._policies.get(name, "")) for name, reply in replies.items()}
 
     def remember(self, markers: Mapping[str, NodeMarker], now: float) -> None:
-        """Remember the ID of each replica whose data is intact at the time ``now``. If it later reports a
-        different ID, it has lost its data.
+        """Remember the current ID of each healthy replica, in order to detect data loss later. A replica gets a new ID
+        whenever it loses its data.
 
-        ``markers`` has each replica's status record, which includes the ID.
+        ``markers`` has the IDs and states that the replicas reported at the time ``now``.
         """
         self._served.update({name: (marker.incarnation, now) for name, marker in markers.items() if counts(marker)})
 
@@ -110,8 +110,7 @@ class ProbeMemory:
         server last missed a write. ``map`` is the store's list of servers.
         """
         lately = {name for name, (_, at) in self._served.items() if now - at < LATELY_S}
-        # Choose the evidence that a server has missed a write. A store with overlapping quorums (`strict`) tolerates
-        # stale replicas, so it counts only refused writes. A cache trusts a single replica's answer, so it also
-        # counts unconfirmed writes.
+        # Get the time since each server last missed a write. With quorum reads (`strict`), only refused writes count as
+        # missed. A cache reads from just one server, so to be safe it counts unanswered writes too.
         missed_s = self._health.refused_s if map.strict else self._health.missed_s
         return NodeHistory(self.incarnations, lately, {name: missed_s(name) * 1000 for name in map.servers})

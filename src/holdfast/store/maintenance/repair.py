@@ -169,8 +169,8 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
 
     Return the number of copies sent, the size of the data in bytes, and the keys that could not be copied.
     """
-    # `refused` collects the keys that could not be copied to other replicas, because a client has written them in the
-    # meantime. The caller has to repair those separately.
+    # A replica may refuse the copy of a key as outdated, if a client has written that key in the meantime. `refused`
+    # collects such keys for the caller to repair separately.
     sent = size = start = 0
     refused: list[RecordKey] = []
     count = FIRST_VALUES
@@ -182,8 +182,8 @@ def _send_copies(job: CopyJob, missing: Sequence[_MissingCopies]) -> Operation[t
         for copies, record in zip(batch, records, strict=True):
             fence = max(copies.fence, record.fence)
             if record.stamp != copies.stamp and record.stamp < fence:
-                # A client has written this key since `missing` was computed, so the plan for copying it is outdated.
-                # Skip the key, and let the caller repair it separately.
+                # A client has written this key during the repair, and replicas may now reject its version as too old to
+                # copy. Leave the key for the caller to repair separately.
                 refused.append(copies.key)
                 continue
             for name in copies.targets:
@@ -269,11 +269,11 @@ def _replies(answers: Mapping[str, Any], kind: type[T]) -> dict[str, T]:
 
 
 def _enough(map: StoreMap, sets: Sets, targets: Iterable[str], states: Mapping[str, str]) -> bool:
-    """Return whether a write that repairs one key has been accepted by enough servers. ``states`` has an entry for
-    each server that accepted it.
+    """Return whether enough servers have accepted a write that repairs one key. ``states`` has an entry for
+    each server that accepted.
 
-    Two things are required: a write quorum in each replica set in ``sets``, and all of ``targets``,
-    the servers being repaired.
+    All servers under repair, ``targets``, must accept. So must a write quorum of each replica set in ``sets``. A key
+    has two such sets while it moves to new servers.
     """
     # Nodes that have lost their data do not count towards a quorum.
     voted = {name for name, state in states.items() if _has_vote(state)}

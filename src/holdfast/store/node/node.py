@@ -120,7 +120,8 @@ class StoreNode:
     def __init__(self, storage: KeyValues, now_ms: Callable[[], int], run_id: str = SYNCED) -> None:
         # The ID of the server process. A change of ID reveals a restart that may have lost data.
         self.run_id = run_id
-        # The database that holds this server's data. To make a request atomic, the caller must run it in a transaction.
+        # The local database, such as a SQLite file, in which this replica keeps its data. This class starts no
+        # transactions, so callers must wrap each request in one.
         self._storage = storage
         self._now_ms = now_ms
 
@@ -278,10 +279,11 @@ class StoreNode:
     # The following helpers are shared by the request handlers above.
 
     def _admit(self, origin: RequestOrigin) -> NodeMarker | NodeRefusal:
-        """Return a `NodeRefusal` if a client's request is meant for a different key-value store, or is based on an
-        outdated server list. Also refuse if this server has lost its data.
+        """Check whether this server may handle a client's request. Return the server's metadata if
+        so, or else a `NodeRefusal`.
 
-        Otherwise return this server's status record. If the client has a newer server list, save its version first.
+        Refuse if the request header ``origin`` names another key-value store or an outdated configuration. Also refuse
+        if this server may have lost its data.
         """
         data = self._storage.get(ITSELF, _MARKER)
         if data is None:

@@ -136,12 +136,12 @@ def _script(body: str) -> Script:
     return Script(_NUMBERS, _BASE, body)
 
 
-# Each Lua script below can return two errors in place of its normal reply. It returns {'-', why, detail} if the server
-# refuses the request. It returns {'L', data} if it finds data in the format of another holdfast release.
+# A Lua script below reports an error by returning a list whose first item is a tag:
+# - {'-', why, detail}: the server refuses the request.
+# - {'L', data}: the stored data has the layout of another holdfast release.
 
-# This Lua fragment is a shortcut for the most common request, an ordinary write of one value. Other requests continue
-# into the general write script, which is appended to it. The shortcut comes first because just defining that script's
-# helper functions takes longer than the write.
+# This Lua code is the fast path at the top of the script that writes values. It handles a plain write of one value. It
+# comes before the script's helper functions, because defining those takes longer than the write itself.
 _PLAIN_WRITE = r"""
 if #KEYS == 2 and string.byte(ARGV[3], 2) == 0 then
   local call, unpack, new = redis.call, struct.unpack, ARGV[3]

@@ -71,10 +71,10 @@ def update(
         first, records = yield from _read_copies(run, key)
         present, newest = records[first], max(records.values(), key=lambda record: record.stamp)
         if present.stamp < newest.stamp:
-            # The key's primary replica, `first`, has an older value than another replica. Updates are decided on
-            # the primary, so copy the newest value there first. If the primary would reject that value's version as
-            # too low, give it a new one.
+            # Every update of a key goes through its primary replica, `first`. Another replica has a newer value, so
+            # bring the primary up to date before applying the update.
             if newest.stamp < present.fence:
+                # The primary rejects versions below its `fence`, so give the value a higher version number.
                 newest = newest._replace(stamp=run.context.next_stamp(present.highest))
             yield from _write_to(run, first, key, newest)
         else:
@@ -184,8 +184,8 @@ class _CopiesPoll(ReadPoll):
 class _NodeWrite(QuorumPoll):
     """A write of one value to one server."""
 
-    # Multiply the usual timeout by this factor, to avoid resending the write. If a resent write is rejected as a
-    # conflict, the client cannot tell whether the original had already been stored.
+    # Wait `patience` times longer than usual for the server's reply before resending a write. Resending is a last
+    # resort, because it can leave the client unsure whether the write took effect.
     patience = PATIENCE
 
     def __init__(self, name: str, key: RecordKey, record: Record) -> None:
@@ -200,8 +200,8 @@ class _NodeWrite(QuorumPoll):
 
     def begin(self, map: StoreMap) -> None:
         super().begin(map)
-        # If the server list (`map`) has changed since the first attempt, this write may be addressed to the wrong
-        # server. Then give up by setting `accepted` to False. None means that the answer is still pending.
+        # Normally the write's result is unknown (None) until the server replies. But if the list of servers has changed
+        # since an earlier try, the key may have moved. Then fail the write (False).
         self.accepted = None if self._began_with in (None, map) else False
         self._began_with = self._began_with or map
 
@@ -230,9 +230,9 @@ class _NodeWrite(QuorumPoll):
 
 
 class _CopyPoll(WritePoll):
-    """The second step of an update: a quorum write of the new value, after the key's primary replica has accepted it.
+    """A quorum write that replicates a value from a key's primary replica to the other replicas.
 
-    The primary's acknowledgement counts towards the quorum.
+    The primary has already stored the value, and counts towards the quorum.
     """
 
     # `first` is the key's primary replica, and has already stored `record`. That counts as one acknowledgement. So with

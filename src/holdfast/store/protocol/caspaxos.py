@@ -52,7 +52,7 @@ class ConditionalWrite:
         self.token = token
         self.expects = expects
         self.conflict = False
-        # The versions used by earlier tries of this write, if a server may have stored them.
+        # The version numbers of this write's failed attempts. Attempts that certainly reached no replica are left out.
         self._tried: list[WriteStamp] = []
 
     @property
@@ -67,18 +67,16 @@ class ConditionalWrite:
 
         ``stamp`` is the version that it tried to write. ``votes`` shows which replicas accepted or refused it.
         """
-        # A write that missed its quorum may still be stored on some replicas. Remember its version, so that a retry can
-        # recognize the value as its own.
+        # A write that missed its quorum may still take effect. Remember its version number, so that a retry can detect
+        # that and avoid writing twice.
         if not votes.nowhere:
             self._tried.append(stamp)
 
     def may_replace(self, newest: Record) -> bool:
         """Return whether this conditional write should overwrite ``newest``, the key's current record.
 
-        It should not if its condition fails, or if ``newest`` is its own value from an earlier try. The attribute
-        ``conflict`` is set only in the first case.
-
-        Raise `OutcomeUnknown` if an earlier try may have succeeded and then been overwritten.
+        Return False if an earlier attempt has already succeeded. If the condition fails, return False and set
+        ``conflict``. Raise `OutcomeUnknown` if another client's write hides whether an earlier attempt succeeded.
         """
         if newest.stamp in self._tried:
             return False
@@ -92,15 +90,14 @@ class ConditionalWrite:
 
 
 def read(run: OperationRun, key: RecordKey, highest: WriteStamp, token: int | None = None) -> Operation[Record]:
-    """Read ``key`` from a quorum of replicas, using the CASPaxos consensus protocol.
+    """Read ``key`` from a quorum of replicas, using the CASPaxos consensus protocol. ``run`` sends the requests.
+    ``highest`` is the key's highest version seen so far.
 
-    ``run`` sends the requests. ``highest`` is the key's highest known version, which the Paxos proposal must exceed.
-
-    If the caller holds a lock, ``token`` is its fencing token. Raise `StaleToken` if a later holder has
-    already read or written the key.
+    ``token`` is the fencing token of the caller's lock, if any. Raise `StaleToken` if the key was already
+    accessed with a higher token.
     """
-    # A read with a fencing `token` may have to write too. It saves the token with the key's value, so that servers
-    # refuse later writes from former lock holders.
+    # Once a lock holder has read a key, earlier holders of the lock must not change it. So a read with a fencing
+    # `token` also stores that token on the replicas, which then reject writes with lower tokens.
     context = run.context
     while True:
         fence = context.next_stamp(highest, token)
@@ -124,9 +121,10 @@ def read(run: OperationRun, key: RecordKey, highest: WriteStamp, token: int | No
 
 def write(run: OperationRun, key: RecordKey, change: ConditionalWrite, highest: WriteStamp) -> Operation[Record]:
     """Apply the conditional write ``change`` to ``key``, using the CASPaxos consensus protocol. ``run`` sends the
-    requests. The new version will be above ``highest``.
+    requests. ``highest`` is the key's highest version seen so far.
 
-    Raise `StaleToken` if ``change`` has a fencing token, and the key was already read or written with a higher one.
+    Raise `StaleToken` if the write has an outdated fencing token, because a later lock holder
+    has already accessed the key.
     """
     try:
         return (yield from _write(run, key, change, highest))

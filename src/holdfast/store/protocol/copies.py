@@ -49,14 +49,12 @@ class CopyRules(NamedTuple):
 def copy_in(
     run: OperationRun, copies: Sequence[tuple[RecordKey, bytes | None, int]], rules: CopyRules
 ) -> Operation[list[str]]:
-    """Import ``(key, value, expires_ms)`` tuples into a key-value store, for example from an export file.
-    Return an outcome for each.
+    """Import ``(key, value, expires_ms)`` tuples into a key-value store, for example from a backup. Return an outcome
+    for each, such as `WRITTEN`.
 
-    A key is skipped if an application, rather than an import, last wrote or deleted it. ``rules`` can override that.
-    ``run`` sends the requests and tracks the deadline.
+    Keys that applications have written or deleted are left alone, unless the import options ``rules`` allow overwriting
+    them. ``run`` is the helper that sends the requests.
     """
-    # An entry whose value is None deletes its key, but only if the stored value was itself imported. A value that an
-    # application wrote is never deleted.
     found = yield from run.read([key for key, _, _ in copies])
     now_ms, writer = run.context.wall_ms(), copy_writer(run.context.random())
     outcomes: list[str] = []
@@ -85,10 +83,10 @@ def copy_in(
 
 
 def _decide(newest: Record, value: bytes | None, expires_ms: int, rules: CopyRules, now_ms: int) -> str:
-    """Decide whether ``value``, for example from an export file, should overwrite a key's stored record ``newest``.
+    """Decide whether a bulk import should write ``value`` over ``newest``, the key's current record.
 
-    Return `WRITTEN` if so, or `SAME` if the two are equal. Return `KEPT` if an application wrote the record and
-    ``rules`` does not allow overwriting it.
+    Return `WRITTEN` for yes, or `SAME` if the value is already there. Return `KEPT` if the import options ``rules``
+    protect the current record. By default, an import overwrites only what earlier imports wrote.
     """
     present = newest.value_at(now_ms)
     if value is None:

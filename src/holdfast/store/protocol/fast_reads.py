@@ -130,8 +130,8 @@ class FastReads:
         ``answer`` is an exception, or a list that holds the reply. A replica is trusted only if it is up to date and
         has the same server list, ``map``, as this client.
         """
-        # Check the server's health again, although it was fine when the read was sent. It may have refused a write
-        # since then, and would still have the old value.
+        # The replica may have missed a write while this read was in flight, so its reply could be stale. Check that it
+        # still counts as up to date.
         reply: Any = None if isinstance(answer, Exception) or not self._health.is_current(name) else answer[0]
         if type(reply) is not ValuesReply or reply.marker is None or map is not self._map:
             return None

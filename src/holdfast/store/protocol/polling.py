@@ -88,21 +88,24 @@ class PollingContext:
             self.given_up = frozenset(name for name in self.map.servers if not self.health.is_well(name))
 
     def try_s(self, keys: Iterable[RecordKey], needed: int) -> float | None:
-        """Return a shortened timeout in seconds if replicas of ``keys`` are known to be down, or None if none are.
+        """Return a fail-fast timeout in seconds for reading or writing ``keys`` while some of their replicas are down.
+        Return None if all are up.
 
-        The timeout is shortest when a key has fewer than ``needed`` working replicas, and so no quorum. A result of 0
-        means that the operation should fail without trying.
+        ``needed`` is the quorum size. If too few replicas are up for a quorum, the timeout is very
+        short, or 0 for "do not try".
         """
         # Some of the servers that this client had given up on may have recovered, so stop counting those as down.
         self.given_up = frozenset(name for name in self.given_up if not self.health.is_well(name))
         sets = [names for key in keys for names in self.map.sets(key.partition)] if self.given_up else []
         if all(len(set(names) - self.given_up) >= needed for names in sets):
-            # Every key can still reach a quorum. Return None, for the normal timeout, if all replicas are up. Otherwise
-            # return the shorter timeout `PARTLY_S`, to fail fast.
+            # Enough replicas are up for a quorum. If some others are down, use the short timeout `PARTLY_S` to fail
+            # fast. None means that the normal timeout applies.
             return None if all(map(self.given_up.isdisjoint, sets)) else PARTLY_S
-        # No quorum seems possible, but the servers may have recovered, so try with the very short timeout `TRIAL_S`.
-        # Once such a trial has failed, allow only one every `TRIAL_EVERY_S` seconds. In between, the timeout is 0.
+        # Too many replicas are down for a quorum. Give the request a very short timeout, `TRIAL_S`, just to test
+        # whether they are back.
         if self._trials_fail:
+            # The servers were still down at the last try. Until the next try is due, return a timeout of 0, which
+            # makes requests fail at once.
             if self.health.now() < self._trial_at:
                 return 0.0
             self._trial_at = self.health.now() + TRIAL_EVERY_S
@@ -134,8 +137,8 @@ class PollingContext:
 
         A Paxos round writes such a copy to make all replicas of a key agree on its current value.
         """
-        # For a deleted key (a tombstone), `expires_ms` starts the countdown to purging it. Restart the countdown, so
-        # that no replica purges the rewritten tombstone earlier than the others.
+        # A record without a value is a tombstone, and is purged a fixed time after `expires_ms`. Set that to now, so
+        # that every replica keeps the new copy for the full time.
         expires_ms = self.wall_ms() if record.value is None else record.expires_ms
         return Record(stamp, record.value, expires_ms, stamp)
 
@@ -227,11 +230,11 @@ class OperationRun:
         yield Round(NO_REQUESTS, _never, max(0.0, min(delay_s, self.left_s)))
 
     def check_reachable(self, keys: Iterable[RecordKey], needed: int) -> None:
-        """Make this operation fail fast if replicas of ``keys`` are known to be down. This applies only
-        with the option ``fail_fast``.
+        """Shorten the timeout of this read or write if some replicas of ``keys`` are known to be down. Do nothing
+        unless the option ``fail_fast`` is set.
 
-        Usually this shortens the deadline. It may also raise `Unavailable` at once, if a key has fewer working replicas
-        than the quorum size ``needed``.
+        If fewer than ``needed`` replicas are up, no quorum is possible, and this method may
+        raise `Unavailable` at once.
         """
         if self.context.given_up:
             try_s = self.context.try_s(keys, needed)

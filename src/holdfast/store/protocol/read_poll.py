@@ -138,11 +138,10 @@ class QuorumPoll:
         """Return ``reply`` if the server ``name`` carried out the request. Otherwise record why
         it did not, and return None.
         """
-        # One refusal raises an exception: `LaterEpoch` tells the caller that the server has a newer
-        # server list than this client.
         if type(reply) in _RESULTS:
             return reply
         if isinstance(reply, NodeRefusal) and reply.why == CLIENT_OUTDATED:
+            # This client's list of servers is outdated. The exception tells the caller to load the newer list.
             raise LaterEpoch(int(reply.said))
         self.troubles[name] = reply if isinstance(reply, Exception) else _refused(name, reply)
         return None
@@ -277,14 +276,14 @@ class ReadPoll(QuorumPoll):
         silent = self._sent.keys() - self._counted
         self._poor |= silent
         super().end()
-        # If some replicas have not answered (`silent`), a cache (not `strict`) retries once before it settles for
-        # possibly stale replies. Unlike a strict store, it has no overlapping quorums to guarantee a fresh value.
+        # Some replicas did not answer this read. Without overlapping quorums (`strict`), they may be the only ones with
+        # the latest value. In that case, give them one more try.
         waits = bool(silent) and not self._map.strict and not self._waited
         self._waited = self._waited or waits
         if self._pending and not waits:
-            # Too few up-to-date replicas have answered, so fill the quorum with replies that may be stale.
-            # That is safe when read and write quorums overlap. A store configured as a cache has no such
-            # overlap, and accepts stale reads.
+            # Too few up-to-date replicas have answered, so also use replies that may be stale. If read and
+            # write quorums overlap, the read still finds the latest value. If they do not, the user has
+            # chosen to accept stale reads.
             for name, keys, records in self._fallback:
                 self._add(name, keys, records)
         self._fallback.clear()

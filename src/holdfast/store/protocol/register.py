@@ -199,15 +199,15 @@ class RegisterProtocol:
         *,
         always: bool = False,
     ) -> Operation[Record | None]:
-        """Atomically replace the value of ``key`` with the result of the function ``change``. Return the new record,
-        which holds the value and its version. ``until`` is the deadline.
+        """Atomically replace the value of ``key`` with the result of the function ``change``, and return the new
+        record. ``until`` is the deadline.
 
         ``change`` receives the current record, or None if the key has no value. It may be called several
         times. If it returns None, the update is cancelled and returns None. Pass ``always=True`` if it never
         cancels, to save a round trip.
 
-        A cache relies on a single replica for atomicity. So its updates may not be atomic just after a
-        server has failed or come back.
+        If the key-value store is configured as a cache, atomicity is not guaranteed just after
+        a server fails or recovers.
         """
         if self.map.strict and self.map.replicas > 1:
             highest = NONE
@@ -291,9 +291,9 @@ class RegisterProtocol:
                     if votes.overtaken or votes.lost:
                         late[index] = votes.highest
                         if self.map.strict and not votes.nowhere:
-                            # The write missed its quorum, but may have taken effect anyway. Simply sending it again
-                            # could apply it twice, and undo another client's write in between. So retry as a
-                            # conditional write, which first checks what became of this attempt.
+                            # The write missed its quorum, but may still have taken effect. A blind retry could then
+                            # overwrite another client's newer value. So retry through Paxos, which first checks
+                            # whether the write took effect.
                             change = caspaxos.ConditionalWrite(records[index].value, records[index].expires_ms)
                             change.refused(records[index].stamp, votes)
                             records[index] = yield from caspaxos.write(run, keys[index], change, late.pop(index))

@@ -45,10 +45,10 @@ class Turn(NamedTuple):
 
 
 def take(run: OperationRun, key: RecordKey) -> Operation[Turn]:
-    """Wait for this client's turn to update ``key``. Clients queue on one of the key's replicas, so that
-    their writes do not conflict.
+    """Join the queue of clients that want to update ``key``, and wait for this client's turn. Taking
+    turns avoids write conflicts.
 
-    Raise `Unavailable` if the deadline of the operation ``run`` passes first.
+    The argument ``run`` supplies the deadline. Raise `Unavailable` if it passes first.
     """
     context = run.context
     health, names = context.health, context.map.sets(key.partition)[0]

@@ -77,7 +77,7 @@ class VoteCount:
 
     @property
     def nowhere(self) -> bool:
-        """Whether it is certain that no replica has stored the value that this quorum write sent."""
+        """Whether the write has definitely not been stored on any replica."""
         return not self._may_have
 
     def sent(self, name: str) -> None:
@@ -124,11 +124,9 @@ class VoteCount:
 class WritePoll(QuorumPoll):
     """A quorum write: it sends records to their replicas, and counts the acknowledgements.
 
-    It succeeds when a quorum of each key's replicas has accepted the record.
+    It succeeds when a quorum of each key's replicas has accepted the record. Writes for a replica that is down or full
+    are left with another server for later delivery (hinted handoff).
     """
-
-    # Besides the writes themselves, this class also sends hinted handoffs. If a replica is down or full, it asks
-    # another server to keep that replica's writes for later delivery.
 
     def __init__(self, records: Sequence[KeyedRecord]) -> None:
         super().__init__()
@@ -162,9 +160,8 @@ class WritePoll(QuorumPoll):
         if away:
             self._send_if_needed(away)
         if self._first:
-            # Some replicas have been refusing writes, for example because their memory is full. They are still
-            # tried, because they do accept deletions. Add them to `away` too, so that another server keeps a copy
-            # for them (hinted handoff).
+            # A replica that has been refusing writes, say for lack of memory, will probably refuse this one too. So
+            # also list it as unavailable (`away`), which makes another server keep the write for it (hinted handoff).
             for name in health.refusing.intersection(self._sent):
                 away.setdefault(name, []).extend(self._sent[name])
         requests: dict[str, list[NodeRequest]] = {}
@@ -178,11 +175,10 @@ class WritePoll(QuorumPoll):
         return requests
 
     def _send_if_needed(self, away: dict[str, list[int]]) -> None:
-        """Try the replicas that seem to be down after all, for each record that cannot reach a
-        write quorum without them.
+        """Send a write even to replicas that seem to be down, if it cannot reach a quorum without them.
 
-        ``away`` maps each such replica to the indexes of the records that it was going to miss. This method moves the
-        needed indexes to ``self._sent``, the writes to send.
+        ``away`` maps each of these replicas to the writes withheld from it, as indexes into ``self.records``. Writes
+        that must be sent are removed from ``away``.
         """
         for index in {index for indexes in away.values() for index in indexes}:
             votes = self.votes[index]
@@ -229,8 +225,8 @@ class WritePoll(QuorumPoll):
         for index, outcome, highest in zip(indexes, reply.outcomes, reply.highest, strict=True):
             votes = self.votes[index]
             if outcome == FENCED and not self._map.strict:
-                # The replica refused this write because its version is too low (`FENCED`). A store used as a cache (not
-                # `strict`) counts that as a success that a newer write has overwritten (`NEWER`).
+                # The replica rejected this write as outdated (`FENCED`). In a cache, that is not an error. Count the
+                # write as successful but already overwritten (`NEWER`).
                 outcome = NEWER
             votes.count(name, outcome, highest, has_vote=has_vote)
             if votes.won or votes.lost:
@@ -283,8 +279,8 @@ class FencePoll(QuorumPoll):
 
     @property
     def newest(self) -> tuple[Record, bool]:
-        """The result of a Paxos prepare phase: the newest stored value (`Record`) among the replicas that made a
-        promise, and whether they all have that version.
+        """A pair ``(record, unanimous)``. ``record`` is the newest record that the replicas returned with their Paxos
+        promises. ``unanimous`` is True if they all returned the same version.
         """
         newest = max(self.promised.values(), key=lambda record: record.stamp)
         return newest, all(record.stamp == newest.stamp for record in self.promised.values())

@@ -87,8 +87,7 @@ class AsyncStoreLink:
         """Send the requests in ``step`` to their servers in parallel, as one round trip of a quorum read or write.
         Return the answers that arrive by the time ``until``.
         """
-        # `step` normally holds requests to send. A `FetchNewMap` is a special case, which asks this client to
-        # reload its list of servers.
+        # The caller may ask for an updated list of servers (`FetchNewMap`), instead of passing requests to send.
         if type(step) is FetchNewMap:
             return await self._newer_map(step.epoch)
         assert type(step) is Round

@@ -46,8 +46,7 @@ class StoreConnections:
         """Send one round of requests to the store's servers, wait until enough have answered or the time is up, and
         return the answers by server.
         """
-        # `step` normally holds requests to send. A `FetchNewMap` is a special case, which only asks this client to
-        # reload its list of servers.
+        # The caller may ask for an updated list of servers (`FetchNewMap`), instead of passing requests to send.
         if type(step) is FetchNewMap:
             return self._newer_map(step.epoch)
         assert type(step) is Round
@@ -153,8 +152,8 @@ class StoreConnections:
         That is always the case, because a broken connection is reopened automatically.
         """
         if self._redis is not None:
-            # Read any late replies to earlier requests. A `PROGRESS` event with a true value means that bytes arrived
-            # from the server, so the server is alive.
+            # Read any late replies, since they show that a server is alive. `index == PROGRESS` marks a report on a
+            # transfer, and `reply` then says whether bytes came from the server.
             for node, index, reply in self._redis.receive(0.0):
                 if index == PROGRESS and reply:
                     self._servers.health.mark_alive(node)

@@ -182,8 +182,8 @@ class NodeHealth:
         vitals = self._all.get(name)
         if vitals is not None and vitals.failures:
             if vitals.openings:
-                # This replica's circuit breaker has been open (`openings`), so this client's writes have skipped it.
-                # Avoid reading from it for a while, until the background repair can bring it up to date.
+                # This replica has missed writes, because the client sent it none while its circuit breaker was open.
+                # Avoid reading from it for a while, to let it catch up.
                 self.set_aside(name, 3 * PROBE_S)
             vitals.failures = vitals.openings = 0
             vitals.is_on_trial, vitals.error = False, None
@@ -276,9 +276,8 @@ class NodeHealth:
         )
 
     def is_current(self, name: str) -> bool:
-        """Return whether the replica ``name`` is up to date, as far as this client knows.
-
-        A cache reads each key from only one replica, so it checks this before trusting a reply.
+        """Return whether the replica ``name`` is up to date, as far as this client knows. Reads that ask only one
+        replica check this before trusting the reply.
         """
         if self.all_well:
             return True

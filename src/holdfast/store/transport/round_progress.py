@@ -73,8 +73,8 @@ class RoundProgress:
         # These nodes still have to be sent the write request, even if enough other nodes have already confirmed it.
         self._must_send: set[str] = set()
         self._connect_until = 0.0
-        # The servers that have not been sent their write yet, because the connection is still opening. If the client
-        # stops waiting before then, it notes that they missed a write.
+        # The servers for which a write request is queued until their connection opens. If the request is never sent,
+        # the server is recorded as having missed a write.
         self._late_writes: set[str] = set()
         self._transferring: set[str] = set()  # nodes that are sending or receiving a large message
 
@@ -149,8 +149,8 @@ class RoundProgress:
             return True
         if self._must_send and now < self._connect_until:
             return False
-        # Callers sleep by sending no requests and waiting for the timeout. So "nothing is pending" must not end the
-        # wait, unless at least one answer has arrived.
+        # An empty batch of requests serves as a sleep, and must last until its timeout. So a batch counts as fully
+        # answered only if it has at least one answer.
         all_answered = not self.pending and self._hedge is None and bool(self.answers)
         return self._round.enough(self.answers) or all_answered
 
@@ -159,8 +159,8 @@ class RoundProgress:
         return self._health.now() >= self.until
 
     def wait_s(self) -> float:
-        """Return how many seconds to block for the servers' replies to a batch of parallel requests. After that, the
-        caller must act, for example by asking another server or timing out.
+        """Return how many seconds to wait for replies before the next timer is due. That timer may be the request
+        timeout, or the time to send a hedged request to another replica.
         """
         now = self._health.now()
         due = self.until if self._hedge is None else min(self.until, self._hedge_at)

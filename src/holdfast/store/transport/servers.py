@@ -95,10 +95,9 @@ class NodeServers(NodeGroup[str]):
         return (run_id_of(identity).encode(),)
 
     def must_run(self, request: Any) -> bool:
-        """Return True: in the replicated store, every ``request`` must be executed even if its caller has stopped
-        waiting. Lock clients, which share this interface, drop some such requests.
+        """Return True, because every ``request`` to a replica must run even if its caller has stopped waiting.
 
-        This way a write still reaches a slow replica after a quorum has confirmed it.
+        For example, a write must still reach a slow replica after a quorum has confirmed it.
         """
         return True
 

@@ -58,8 +58,8 @@ def test_a_resent_open_answers_as_before_and_a_late_one_changes_nothing(seat: Se
     first = seat.open("c", fence(5))
     assert seat.open("c", fence(5)) == first
     second = seat.open("c", fence(5, opening=2))
-    # The stored value "c" has now been opened for writing twice. If the network delivers a late duplicate of the first
-    # request, the backend must refuse it.
+    # Replay the first `open` request, as if the network had delivered a duplicate late. The backend must reject it,
+    # because a second `open` has superseded it.
     assert not seat.open("c", fence(5)).accepted
     assert seat.put("c", fence(5, opening=2), second.version, "1", b"x").accepted
 

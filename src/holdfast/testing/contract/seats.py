@@ -184,11 +184,11 @@ class Seat:
         eventually(lambda: Signal(kind, key) in self.signals, what=f"no {kind} {key} among {self.signals}")
 
     def is_admitted_and_knows_that_it_is_wanted(self, turnstile: Turnstile, id: str) -> bool:
-        """Wait until the lock request ``id`` is granted, and return whether this test client knows that others are
-        waiting for the same lock.
+        """Wait until the lock request ``id`` is granted. Return whether this test client was also told that
+        others are waiting for the lock.
 
-        The backend should have said so before the grant. ZooKeeper and etcd may be late with that, so for them, renew
-        the lease and check the reply.
+        That notice must arrive before the grant. ZooKeeper and etcd may instead give it in the reply
+        to the first lease renewal.
         """
         self.hears(ADMITTED, id)
         if self.engine.capabilities.engine in LEARNS_LATE:

@@ -170,8 +170,8 @@ def test_room_that_one_ahead_takes_is_not_promised_to_the_next_as_well(seats: Ca
     holders.leave(THREE, "b")
     waiters.hears(ADMITTED, "c")
     holders.leave(MUTEX, "e")
-    # Check that the waiting request "d" was not granted. Notifications arrive in order, so a grant of "d" would arrive
-    # before the later grant of "f".
+    # Request "d" must not have been granted yet. Notifications arrive in order, so wait for one that was triggered
+    # later ("f"). Then check that none came for "d".
     waiters.hears(ADMITTED, "f")
     assert Signal(ADMITTED, "d") not in waiters.signals
     holders.leave(THREE, "a")
@@ -204,18 +204,17 @@ def test_a_waiter_that_was_evicted_is_not_told_of_a_turn(seats: Callable[..., Se
         evict(operator, "a")
     successor.hears(ADMITTED, "c")
     operator.leave(THREE, "e")
-    # The evicted request "b" must never be granted. To be sure that no such notification is still on its way, wait for
-    # a later one to the same client. Notifications arrive in order.
+    # Check that the evicted client was never told that its lock request "b" was granted. Notifications arrive in order,
+    # so first wait for a later one, about its other request "f".
     evicted.hears(ADMITTED, "f")
     assert Signal(ADMITTED, "b") not in evicted.signals
     assert evicted.state(MUTEX, "b") is State.GONE
 
 
 def evict(operator: Seat, id: str) -> None:
-    """Evict the request ``id`` from the queue of the test lock `MUTEX`, as `holdfast evict` does. ``operator`` is the
-    client that does the evicting.
+    """Remove the lock request ``id`` from a test lock's queue by force, using the client ``operator``.
 
-    The request is also marked as deleted, so that a delayed duplicate cannot rejoin the queue.
+    Also leave a tombstone, so that a delayed duplicate of the request cannot rejoin the queue.
     """
     assert operator.leave(MUTEX, id)
     assert not operator.leave(MUTEX, id, tombstone=True)

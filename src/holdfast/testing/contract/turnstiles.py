@@ -156,8 +156,8 @@ def test_waiting_claims_are_told_when_their_size_lets_them_in(seats: Callable[..
     holder.enter(TWO, "b")
     smaller.enter(TWO, "c")
     larger.enter(FOUR, "d")
-    # A real client that subscribes to notifications late refreshes its queued request, in case it has missed one. Do
-    # the same for the waiting request "d".
+    # Imitate a real client: after subscribing to notifications, it renews its waiting request "d". The reply tells it
+    # whether the request was granted in the meantime.
     larger.renew(FOUR, larger.claim("d"))
     (smaller if leaves == "c" else holder).leave(TWO, leaves)
     larger.hears(ADMITTED, "d")
@@ -320,8 +320,8 @@ def test_a_look_shows_who_and_since_when(seat: Seat) -> None:
     assert (a.id, a.token, a.weight, a.admitted, a.owner, a.payload) == (
         "a", entered.token, 2, True, "host:1", b"\x00pay",
     )  # fmt: skip
-    # `age_s` is the age of the semaphore request. Allow 5 seconds of slack, because some backends measure it in whole
-    # seconds or by their own clock.
+    # The backend reports how long ago `a` was requested. Allow 5 seconds of slack, because some backends use whole
+    # seconds or their own clock.
     assert 0 <= a.age_s < monotonic() - began + 5
     assert 0 < a.remaining_s <= 39.0
     assert (b.id, b.admitted) == ("b", False)

@@ -149,8 +149,9 @@ class ConsulStore(DocumentStore):
 
     def _connect(self, pool: ConnectionPool[ApiConnection], timeout_s: float, waits: bool) -> ApiConnection:
         try:
-            # A long poll (`waits=True`) must not hold up short requests. So if all pooled connections are busy, it
-            # opens an extra one instead of queuing for one.
+            # `waits` means two things here. Our argument is true for a long poll; the pool's argument means
+            # "queue for a free connection". A long poll opens an extra connection instead of queuing, so that it
+            # does not hold up short requests.
             connection = pool.take(timeout_s, waits=not waits)
         except OSError as error:
             if isinstance(error, HoldfastError):

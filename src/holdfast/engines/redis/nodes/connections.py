@@ -155,8 +155,8 @@ class NodeConnection(RedisConnection, Generic[K]):
         """Resend the Lua script call ``request`` with its source code, if Redis's ``reply`` is a NOSCRIPT error.
         Return whether it was resent.
 
-        The request was item ``index`` of batch number ``request_round``. If that is not the current batch, ``round``,
-        it is resent only if it must still take effect, like the release of a lock.
+        ``index`` and ``request_round`` say where the request belongs: its position in a batch, and that batch's number.
+        ``round`` is the number of the current batch.
         """
         if not is_unknown_script(reply):
             self._group.error_reply(self._node, self.generation, reply.text)

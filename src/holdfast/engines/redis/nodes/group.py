@@ -108,8 +108,7 @@ class NodeGroup(Generic[K]):
         """Handle the loss of the connection to the Redis server ``node``. ``unanswered`` lists the
         requests that got no reply.
 
-        ``generation`` is the number of forced reconnects to that server before this connection was opened. It tells an
-        outdated connection from a current one.
+        ``generation`` is a version number of the connection. It shows whether the connection was already outdated.
         """
 
     def error_reply(self, node: K, generation: int, text: str) -> None:

@@ -33,7 +33,7 @@ def identify(replies: list[Any], where: str, kind: str) -> ServerIdentity:
     """Check that the Redis server at ``where`` is usable, given its ``replies`` to INFO and CONFIG GET. Return a
     `ServerIdentity` that describes it.
 
-    ``kind`` only appears in error messages, as in "a quorum needs a newer Redis".
+    ``kind`` is "quorum" or "store". Error messages use that word for the whole set of servers.
 
     Raises `Unavailable` if the server did not reply, is a replica, or is still loading its data. Raises `Misuse` or
     `Unsupported` if its version or configuration is unsuitable.

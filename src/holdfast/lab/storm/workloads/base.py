@@ -66,17 +66,18 @@ class Workload:
 
     @classmethod
     def owns(cls, key: str) -> bool:
-        """Return whether this test workload uses a lock or a value on the server with the name ``key``.
+        """Return whether ``key`` names one of this test workload's locks, or one of its values on the server.
 
-        Data in ordinary files does not count. Files cannot check fencing tokens, so lost updates are expected there.
+        Its values in ordinary files do not count. Those have no protection by fencing tokens, so they are
+        not expected to stay correct.
         """
         return key in cls.turnstiles or bool(cls.fenced and key.startswith(cls.fenced))
 
     @classmethod
     def finals(cls, client: Client, options: dict[str, Any]) -> Iterator[dict[str, Any]]:
-        """Read the data that this workload left on the server, once the fault-injection test is over.
+        """Read the final values from the server at the end of a fault-injection test, such as a counter's total.
 
-        Yield one dict per stored value. Each is added to the test's event log as a "final" event.
+        Yield one dict per value, to be added to the test's log.
         """
         yield from ()
 

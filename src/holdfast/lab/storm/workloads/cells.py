@@ -66,8 +66,8 @@ class CellWorkload(Workload):
         with self.recorder.call("read", KEY) as done:
             found = self.cell.read([])
             done["value"] = _text(found.value)
-            # Do not log the value's version number if the test runs on a quorum of Redis servers. There, a read may
-            # return an outdated version number.
+            # The quorum backend replicates data over several Redis servers, and its reads may report an outdated
+            # version number. So record the version only for other backends.
             if self.client.capabilities.engine != "quorum":
                 done["version"] = found.version
 
@@ -90,8 +90,8 @@ class CellWorkload(Workload):
 
         The result goes into the test's event log.
         """
-        # This test asks for write access with a lease that has ended, to see how the server reacts. The public API
-        # would refuse without contacting the server, so call the backend directly.
+        # Test how the server reacts when a former lock holder tries to open a stored value for writing. Call the
+        # backend directly, because the public API would refuse without asking the server.
         session, given = self.client.session, _opening_fields(former)
         former.openings += 1
         fence = Fence(former.turnstile.address, former.token, former.claim.id, former.openings)

@@ -56,8 +56,8 @@ class Shares(Workload):
         """Write to a fault-injection test's event log that this process is about to release the partition (shard)
         ``number``. This callback runs when the partition is revoked.
         """
-        # Log the release of the partition before it happens. Otherwise, a pause between the two steps would make the
-        # test's log show this process as the owner for too long.
+        # Log first, and give up the partition afterwards. In the opposite order, the log could show this process as the
+        # owner while another one has already taken over.
         self.recorder.releasing_key(f"partition:{NAME}/{number}")
 
     @classmethod

@@ -23,7 +23,8 @@ class KeptTwice(Workload):
 
     def __init__(self, member: StormMember) -> None:
         super().__init__(member)
-        # A local file does not check fencing tokens. A process that has lost the lock can still overwrite it.
+        # For comparison, the test keeps an unprotected copy of its data in a file. A process can overwrite that copy
+        # even after losing the lock.
         self.file = RegisterFile(member.folder, self.name)
 
     def prepare(self, client: Client) -> None:
@@ -36,9 +37,10 @@ class KeptTwice(Workload):
                 self.change(lease)
 
     def change(self, lease: Lease) -> None:
-        """Apply one update, such as an increment, while holding the lock's ``lease``.
+        """Update a test's data once, for example by incrementing a counter. The caller holds the
+        lock, and passes its ``lease``.
 
-        To show what fencing tokens prevent, apply it twice: on the server, which checks the tokens, and in an
-        ordinary file, which does not.
+        Subclasses must update two copies: one protected by fencing tokens, and one in an unprotected file. The file
+        shows what goes wrong without tokens.
         """
         raise NotImplementedError
